@@ -88,6 +88,9 @@ pub struct LbPlan {
     /// if the hash selects one of them.
     pub direct: BTreeSet<Frontend>,
     pub publishing: Publishing,
+    /// Published ports whose IPv6 clients the daemon relays. The caller sets them, because they
+    /// depend on the host's firewall. An empty set keeps the rules that open connections need.
+    pub relayed_ipv6: Option<BTreeSet<Span>>,
     pub host_addrs: BTreeSet<IpAddr>,
     /// Addresses of this host's containers.
     pub local: BTreeSet<Ipv4Addr>,
@@ -174,6 +177,7 @@ pub fn next_plan(view: &View, local: &LocalFacts, last: Option<PreviousPlan>) ->
         published,
         exceptions: exceptions(&table),
         publishing: local.publishing.clone(),
+        relayed_ipv6: last.and_then(|last| last.plan.relayed_ipv6.clone()),
         host_addrs: host_addrs(view, local),
         local: here,
         second_addresses: local.second_addresses.clone(),

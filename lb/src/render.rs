@@ -4,6 +4,7 @@
 mod affinity;
 pub(crate) mod host;
 pub(crate) mod netns;
+mod relay;
 mod sources;
 
 use std::net::IpAddr;

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use weft_model::Proto;
-use weft_model::layout::{HOST_VETH, RELAY_MARK, RELAY_MARK_MASK};
+use weft_model::layout::HOST_VETH;
 use weft_model::nftables::{Family, Policy, SetKind, Table, anonymous};
 use weft_model::objects::Published;
 use weft_model::rules;
 
-use super::{HASH_SEED, chain_suffix, dnat, families, skip_exceptions, sources, to_ports};
+use super::{HASH_SEED, chain_suffix, dnat, families, relay, skip_exceptions, sources, to_ports};
 use crate::plan::{Frontend, LbPlan};
 
 /// Renders the balancer's part of the host's table. The base filter decides whether forwarding is
@@ -21,15 +21,7 @@ pub fn host_fragment(plan: &LbPlan) -> Table {
     sources::on_host(plan, &elsewhere, &mut table);
 
     if plan.publishing.relayed {
-        // The daemon uses its clients' addresses towards the cluster, so the replies must reach its
-        // sockets.
-        let keep = !RELAY_MARK_MASK;
-        let rules = rules![
-            "iifname \"{HOST_VETH}\" meta l4proto {{ tcp, udp }} socket transparent 1 meta mark \
-             set meta mark and {keep:#x} or {RELAY_MARK:#x}"
-        ];
-        let hook = "filter hook prerouting priority mangle";
-        table.base_chain("lb_relay", hook, Policy::Accept, rules);
+        relay::mark_replies(&mut table);
         return table;
     }
 
@@ -49,8 +41,9 @@ pub fn host_fragment(plan: &LbPlan) -> Table {
         let ports = anonymous(ports.collect::<BTreeSet<_>>());
         rules.push(format!("meta l4proto . th dport {ports} drop"));
     }
-    rules.extend(elsewhere);
+    rules.extend_from_slice(&elsewhere);
     rules.extend(skip_exceptions(plan));
+    rules.extend(relay::ipv6_clients(plan, &elsewhere, &mut table));
     published(plan, &mut table, &mut rules);
 
     let hook = "nat hook prerouting priority dstnat";

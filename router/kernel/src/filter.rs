@@ -59,6 +59,8 @@
 //! * `base_forward` (forward, filter) lets only published ports and replies into the overlay, and
 //!   keeps traffic for the cluster from leaving by an uplink. It also clamps segment sizes and
 //!   applies the forwarding [`Guard`].
+//! * `base_relayed` (from the balancer's `lb_nat`) applies the firewall's drops for forwarded
+//!   traffic to IPv6 clients that the daemon relays.
 //! * `base_egress` (postrouting, srcnat) masquerades, and applies the forwarding guard.
 //! * `base_from_cluster` and `base_to_cluster` (from the chains above) drop the ranges that the
 //!   cluster claims ([`weft_model::claims`]) and ignore the rest.

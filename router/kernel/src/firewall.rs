@@ -15,12 +15,15 @@ mod matching;
 pub(crate) mod needs;
 pub(crate) mod openings;
 pub(crate) mod packet;
+mod possible;
 pub(crate) mod published;
 pub(crate) mod ranges;
+pub(crate) mod relaying;
 pub(crate) mod saved;
+mod shared_chains;
 pub(crate) mod table;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use self::packet::Packet;
 use self::ranges::{Ranges, aligned, host_bits};
@@ -28,6 +31,8 @@ use self::table::Base;
 
 /// Comment that marks weft's own rules in other programs' chains.
 pub(crate) const RULE_COMMENT: &str = "weft";
+/// Most ranges of addresses that weft reads and copies, if the kernel can apply the list instead.
+pub(crate) const MAX_LIST: usize = 1024;
 /// Bytes of a device name in a register.
 const IFNAMSIZ: usize = 16;
 /// The first register of four bytes.
@@ -39,6 +44,20 @@ pub(crate) struct Chains {
     pub(crate) chains: BTreeMap<String, Vec<Rule>>,
     /// Sorted elements of the sets and maps that rules look up with a known value.
     pub(crate) sets: BTreeMap<String, Vec<Element>>,
+    /// Sets whose elements can differ from `sets`: they are too long, they change without a
+    /// transaction, or they have a catch-all element.
+    pub(crate) inexact: BTreeSet<String>,
+    /// Sets that rules look up only with the IPv6 source address.
+    pub(crate) client_lists: BTreeSet<String>,
+}
+
+impl Chains {
+    /// Whether a list of clients was left out because of its length.
+    pub(crate) fn lacks_list(&self) -> bool {
+        self.client_lists
+            .iter()
+            .any(|list| !self.sets.contains_key(list))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,6 +116,8 @@ pub(crate) enum Expression {
     },
     /// Matches the packets outside a list that weft can't read, such as an ipset.
     NotListed,
+    /// An unknown condition that most packets meet, such as a rate limit.
+    Assumed,
     Verdict(Verdict),
     /// An unknown expression, which may or may not match.
     Unknown,
@@ -203,8 +224,9 @@ pub(crate) enum Comparison {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verdict {
-    /// Includes packets that are queued to a program, which decides about them.
     Accept,
+    /// The verdict of a program to which the packet is queued, or of a map that was not read.
+    Unknown,
     /// Includes packets that are rejected.
     Drop,
     /// Translates the source address, and accepts the packet.

@@ -67,8 +67,14 @@ pub enum KernelWarning {
         #[serde(flatten)]
         advice: Advice,
     },
-    /// weft can't apply a drop for incoming traffic to the IPv6 clients of published ports.
-    InputRuleSkipped { chain: String },
+    /// Neither weft nor the kernel can apply a rule for incoming traffic to these IPv6 clients.
+    InputRuleSkipped {
+        chain: String,
+        ports: String,
+        why: Hindrance,
+    },
+    /// The daemon relays these IPv6 clients, so that the kernel applies the chain to them.
+    Ipv6ClientsRelayed { chain: String, ports: String },
     /// A drop names one of Docker's bridges or its addresses, so it misses weft's published ports.
     BridgeRuleSkipped { chain: String, bridge: String },
     /// A drop names a port that forwarded packets don't have, and weft can't apply it either.
@@ -115,6 +121,27 @@ pub enum KernelWarning {
         ip: Ipv4Addr,
         why: String,
     },
+}
+
+/// Why the daemon can't relay the IPv6 clients of a published port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Hindrance {
+    NoListener,
+    ForwardRule,
+    RelayDropped,
+    Kernel,
+}
+
+impl fmt::Display for Hindrance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NoListener => "it binds no ranges, and no ports that podman may need",
+            Self::ForwardRule => "they could then bypass a rule for forwarded traffic",
+            Self::RelayDropped => "the firewall can drop its connections to the cluster",
+            Self::Kernel => "the kernel lacks nft_socket or nft_tproxy",
+        })
+    }
 }
 
 /// A change that the kernel refused.
@@ -222,7 +249,6 @@ impl Remedy for KernelWarning {
             KernelWarning::ForwardsDropped { chain, rule } => {
                 rule.map(|handle| deleting(chain, handle))
             }
-            KernelWarning::InputRuleSkipped { .. } => Some(RESPECT_FIREWALL.to_owned()),
             _ => self.advice().map(|advice| advice.allow.clone()),
         }
     }
@@ -329,10 +355,16 @@ impl KernelWarning {
                     last: *last_port
                 }
             ),
-            KernelWarning::InputRuleSkipped { chain } => write!(
+            KernelWarning::InputRuleSkipped { chain, ports, why } => write!(
                 f,
-                "IPv6 clients of published ports bypass rules in chain {chain} that weft can't \
-                 evaluate; to apply all rules: {RESPECT_FIREWALL}"
+                "weft can't evaluate a rule in chain {chain}, so it may admit or drop the wrong \
+                 IPv6 clients of {ports}; the daemon can't relay these clients, because {why}; \
+                 accept the ports before that rule, and restrict their forwarded traffic instead"
+            ),
+            KernelWarning::Ipv6ClientsRelayed { chain, ports } => write!(
+                f,
+                "IPv6 clients of {ports} pass through the daemon, which is slower, because only \
+                 the kernel can apply a rule or a long list in chain {chain}"
             ),
             KernelWarning::BridgeRuleSkipped { chain, bridge } => write!(
                 f,

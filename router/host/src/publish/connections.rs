@@ -8,9 +8,10 @@ use nix::sys::socket::{getsockopt, sockopt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tracing::debug;
+use weft_model::{AddressPlan, Proto};
 
 use super::relays::{PortLimit, Relays, carry, reset};
-use super::transparent::{self, Clients, Targets};
+use super::transparent::{self, Clients, Target, Targets};
 use super::vacancy::Vacancy;
 
 /// Timeout for connecting to the virtual IP.
@@ -23,13 +24,18 @@ pub(super) enum Destination {
     /// The target of the address to which the client connected.
     ByAddress(watch::Receiver<Targets>, Clients, Vacancy),
     /// The port to which the client connected before the redirection, at this virtual IP.
-    SamePort(IpAddr),
+    SamePort(AddressPlan, IpAddr, Clients),
 }
 
 impl Destination {
     async fn connect(&self, client: &TcpStream) -> io::Result<TcpStream> {
-        match self {
-            Self::SamePort(ip) => TcpStream::connect((*ip, original_port(client)?)).await,
+        let from = client.peer_addr()?;
+        let to = client.local_addr()?;
+        let (target, clients) = match self {
+            Self::SamePort(plan, ip, clients) => (
+                Target::new(*plan, (*ip, original_port(client)?).into()),
+                clients,
+            ),
             Self::ByAddress(targets, clients, vacancy) => {
                 // If the program is podman with a new replica, the client only has to wait.
                 while vacancy.report_program() {
@@ -40,14 +46,15 @@ impl Destination {
                     }
                 }
 
-                let to = client.local_addr()?.ip().to_canonical();
-                let target = targets.borrow().at(Some(to));
-                let target = target.ok_or(io::ErrorKind::ConnectionRefused)?;
-                match clients {
-                    Clients::All => transparent::connect(client.peer_addr()?, target).await,
-                    Clients::Own => TcpStream::connect(target.vip()).await,
-                }
+                let target = targets.borrow().at(Some(to.ip().to_canonical()));
+                (target.ok_or(io::ErrorKind::ConnectionRefused)?, clients)
             }
+        };
+
+        if clients.keeps_address(from.ip(), Proto::Tcp, to.port()) {
+            transparent::connect(from, target).await
+        } else {
+            TcpStream::connect(target.vip()).await
         }
     }
 }

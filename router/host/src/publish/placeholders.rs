@@ -1,8 +1,8 @@
 //! Placeholder listeners for published ports. Each does two things that rules can't: binding the
 //! port detects other programs that use it, and the listener serves the host's own processes
 //! (127.0.0.1, ::1 and the host's own addresses) by relaying to the service's virtual IP. Traffic
-//! from outside reaches it only with `--respect-firewall`, because the host's rules translate that
-//! earlier.
+//! from outside reaches it only if the host's rules don't translate that earlier
+//! (`transparent.rs`).
 //!
 //! A port that is published at all addresses has one socket, which also serves the claims to single
 //! addresses. So weft's own sockets never compete.
@@ -26,7 +26,7 @@ use super::programs::Programs;
 use super::relays::Relays;
 use super::runtime_ports::RuntimePorts;
 use super::sockets::port_of;
-use super::transparent::{Clients, Target, Targets, relay_datagrams};
+use super::transparent::{Clients, Target, Targets, accept_other_ports, relay_datagrams};
 use super::vacancy::Vacancy;
 
 /// The host on which placeholders listen.
@@ -51,7 +51,7 @@ impl Site<'_> {
         } = claim.place;
         // A redirection loses the port of a datagram, and a loopback address has no other clients.
         let is_local_udp = proto == Proto::Udp && addr.is_some_and(|ip| ip.is_loopback());
-        self.clients == Clients::All || count == 1 || (is_local_udp && count <= MAX_RELAYED)
+        self.clients.are_all() || count == 1 || (is_local_udp && count <= MAX_RELAYED)
     }
 
     /// Returns the targets of each single port that needs a socket.
@@ -124,7 +124,7 @@ impl Placeholders {
         self.inherited.retain(|port, socket| {
             if is_moved(&SockRef::from(&*socket), port.port) {
                 // The redirection to it does not apply to outside clients.
-                site.clients != Clients::All
+                !site.clients.are_all()
             } else {
                 !site.runtime.needs(port.span())
             }
@@ -303,16 +303,22 @@ impl Placeholder {
                 task.spawn(relay_datagrams(
                     served,
                     targets.subscribe(),
-                    site.clients,
+                    site.clients.clone(),
                     vacancy.clone(),
                     limit,
                 ));
             }
             Proto::Tcp => {
+                if moved_to.is_some() {
+                    accept_other_ports(&served);
+                }
                 served.listen(128)?;
                 let served = TcpListener::from_std(served.into())?;
-                let destination =
-                    Destination::ByAddress(targets.subscribe(), site.clients, vacancy.clone());
+                let destination = Destination::ByAddress(
+                    targets.subscribe(),
+                    site.clients.clone(),
+                    vacancy.clone(),
+                );
                 let limit = site.relays.limit_for_port(called(port), port);
                 task.spawn(relay_all(served, destination, site.relays.clone(), limit));
             }

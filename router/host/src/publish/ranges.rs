@@ -1,6 +1,6 @@
 //! Published port ranges. They have no listener for each port, because ten thousand ports would
 //! need ten thousand sockets. One listener serves the host's own processes on all TCP ports of a
-//! virtual IP: the host's rules redirect only these to it.
+//! virtual IP: the host's rules send only these to it, and relayed IPv6 clients.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -8,13 +8,14 @@ use std::net::Ipv4Addr;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tracing::warn;
-use weft_model::Proto;
 use weft_model::objects::Published;
 use weft_model::ports::PortTable;
+use weft_model::{AddressPlan, Proto};
 
 use super::connections::{Destination, relay_all};
 use super::relays::Relays;
 use super::sockets::{bind, port_of};
+use super::transparent::{Clients, accept_other_ports};
 
 /// Attempts to find a port outside of all ranges.
 const ATTEMPTS: usize = 32;
@@ -40,6 +41,8 @@ impl Ranges {
     pub(super) fn update(
         &mut self,
         table: &PortTable<'_>,
+        plan: AddressPlan,
+        clients: &Clients,
         relays: &Relays,
     ) -> Vec<(Published, u16)> {
         let wanted: BTreeMap<Published, Ipv4Addr> = table
@@ -52,10 +55,11 @@ impl Ranges {
 
         let mut redirected = Vec::new();
         for (&range, &vip) in &wanted {
+            let destination = Destination::SamePort(plan, vip.into(), clients.clone());
             let listener = self
                 .0
                 .entry(vip)
-                .or_insert_with(|| LocalListener::new(vip, &wanted, relays));
+                .or_insert_with(|| LocalListener::new(vip, &wanted, destination, relays));
             redirected.extend(listener.as_ref().map(|listener| (range, listener.port)));
         }
         redirected
@@ -63,7 +67,12 @@ impl Ranges {
 }
 
 impl LocalListener {
-    fn new(vip: Ipv4Addr, ranges: &BTreeMap<Published, Ipv4Addr>, relays: &Relays) -> Option<Self> {
+    fn new(
+        vip: Ipv4Addr,
+        ranges: &BTreeMap<Published, Ipv4Addr>,
+        destination: Destination,
+        relays: &Relays,
+    ) -> Option<Self> {
         // Rejected ports are held until one fits, or the kernel would assign them again.
         let mut rejected = Vec::new();
         for _ in 0..ATTEMPTS {
@@ -77,9 +86,9 @@ impl LocalListener {
                 continue;
             }
 
+            accept_other_ports(&socket);
             socket.listen(128).ok()?;
             let listener = TcpListener::from_std(socket.into()).ok()?;
-            let destination = Destination::SamePort(vip.into());
             let limit = relays.limit_for(format!("published ports of {vip}"));
             let task = tokio::spawn(relay_all(listener, destination, relays.clone(), limit));
             return Some(Self { port, task });

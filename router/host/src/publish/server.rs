@@ -24,12 +24,14 @@ use super::sockets::{bind, is_here, refused_by_kernel};
 use super::transparent::Clients;
 use crate::config::UpConfig;
 use crate::config::allowed::Allowed;
+use crate::reconcile::relayed_ports::RelayedPorts;
 
 /// The host's options for published ports.
 #[derive(Clone, Debug, Default)]
 pub struct PortOptions {
     allowed: Allowed,
     respects_firewall: bool,
+    relayed_ipv6: RelayedPorts,
     /// UDP port of the daemon itself.
     own_port: u16,
     own_tcp_port: Option<u16>,
@@ -120,6 +122,11 @@ impl PortServer {
         next.at = self.options.allowed.here();
         next.closed = self.options.closed(&next.here, next.at.as_ref());
 
+        let clients = if next.relayed {
+            Clients::All
+        } else {
+            Clients::OwnAnd(self.options.relayed_ipv6.clone())
+        };
         // The firewall filters by the published port, so a placeholder must listen there.
         let nothing = RuntimePorts::default();
         let site = Site {
@@ -127,11 +134,7 @@ impl PortServer {
             here: &next.here,
             allowed: next.at.as_ref(),
             runtime: if next.relayed { &nothing } else { runtime },
-            clients: if next.relayed {
-                Clients::All
-            } else {
-                Clients::Own
-            },
+            clients: clients.clone(),
             programs: &self.programs,
             relays: &self.relays,
             port_taken: &self.port_taken,
@@ -154,8 +157,10 @@ impl PortServer {
         next.ports = table.served().map(|(_, claim)| claim.place).collect();
         next.redirected = self.placeholders.redirected();
         if !next.relayed {
-            next.redirected
-                .extend(self.ranges.update(&table, &self.relays));
+            next.redirected.extend(
+                self.ranges
+                    .update(&table, view.plan, &clients, &self.relays),
+            );
         }
         next.starts.settle(view, &table);
 
@@ -185,10 +190,11 @@ impl PortServer {
 }
 
 impl PortOptions {
-    pub fn of(config: &UpConfig) -> Self {
+    pub fn of(config: &UpConfig, relayed_ipv6: RelayedPorts) -> Self {
         Self {
             allowed: config.allow_publish.clone(),
             respects_firewall: config.options.respect_firewall,
+            relayed_ipv6,
             own_port: config.port,
             own_tcp_port: config.options.tcp_port,
         }

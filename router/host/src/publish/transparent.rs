@@ -1,4 +1,6 @@
-//! Relays published ports if the host's own firewall applies to them (`--respect-firewall`).
+//! Relays published ports if the host's own firewall applies to them: with `--respect-firewall`,
+//! and for IPv6 clients whose verdict only the kernel knows.
+//!
 //! Packets from outside are then not translated by rules, which would come before that firewall,
 //! but reach a listener here. Accepted connections are relayed from the client's own address and
 //! port, so that servers see the real client.
@@ -21,10 +23,12 @@ use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tracing::debug;
-use weft_model::AddressPlan;
+use weft_model::{AddressPlan, Proto};
 
 use super::relays::PortLimit;
+use super::sockets::is_here;
 use super::vacancy::Vacancy;
+use crate::reconcile::relayed_ports::RelayedPorts;
 use crate::system::host_addresses::socket_address;
 
 /// Idle time after which a UDP client is forgotten.
@@ -74,12 +78,37 @@ impl Targets {
 }
 
 /// Clients of a published port that the daemon serves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) enum Clients {
-    /// The host's own processes. The host's rules forward all others.
-    Own,
+    /// The host's own processes, and the IPv6 clients of these ports. The host's rules forward all
+    /// others.
+    OwnAnd(RelayedPorts),
     /// All clients that the host's firewall accepts.
     All,
+}
+
+impl Clients {
+    pub(super) fn are_all(&self) -> bool {
+        matches!(self, Self::All)
+    }
+
+    /// Whether the host's rules let the daemon connect from this client's address.
+    pub(super) fn keeps_address(&self, client: IpAddr, proto: Proto, port: u16) -> bool {
+        match (self, client.to_canonical()) {
+            (Self::All, _) => true,
+            (Self::OwnAnd(ports), IpAddr::V6(ip)) => {
+                !ip.is_unicast_link_local() && ports.may_include(proto, port) && !is_here(client)
+            }
+            (Self::OwnAnd(_), IpAddr::V4(_)) => false,
+        }
+    }
+}
+
+/// Lets the host's rules deliver IPv6 connections for other ports to this listener.
+pub(super) fn accept_other_ports(listener: &Socket) {
+    if let Err(error) = listener.set_ip_transparent_v6(true) {
+        debug!(%error, "a listener can't serve outside IPv6 clients");
+    }
 }
 
 /// Connects from the client's address. Clients on this host are connected from the host's address
@@ -103,13 +132,15 @@ pub(crate) async fn connect(client: SocketAddr, target: Target) -> io::Result<Tc
     }
 }
 
-/// Binds the socket to a foreign address. Returns false if it belongs to this host.
+/// Binds the socket to a foreign address. Leaves it unbound and returns false for an address of
+/// this host. The kernel then chooses the host's address in the cluster.
 fn bind_foreign(socket: &Socket, source: SocketAddr) -> io::Result<bool> {
-    let source = SockAddr::from(source);
-    match socket.bind(&source) {
-        Ok(()) => return Ok(false),
-        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {}
-        Err(error) => return Err(error),
+    let is_link_local = matches!(source.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local());
+    if is_link_local {
+        return Err(io::ErrorKind::AddrNotAvailable.into());
+    }
+    if is_here(source.ip()) {
+        return Ok(false);
     }
 
     if source.is_ipv4() {
@@ -117,7 +148,7 @@ fn bind_foreign(socket: &Socket, source: SocketAddr) -> io::Result<bool> {
     } else {
         socket.set_ip_transparent_v6(true)?
     }
-    socket.bind(&source).map(|()| true)
+    socket.bind(&SockAddr::from(source)).map(|()| true)
 }
 
 /// Converts an IPv4-mapped IPv6 address to IPv4.
@@ -213,6 +244,7 @@ async fn carry(
         let _ = sender.try_send(datagram);
         known.insert(flow, sender);
 
+        let clients = clients.clone();
         tasks.spawn(async move {
             if let Err(error) = relay_client(flow, port, target, clients, queued).await {
                 debug!(%error, client = %flow.client, "can't relay a client's packets");
@@ -257,15 +289,11 @@ async fn relay_client(
     mut queued: mpsc::Receiver<Vec<u8>>,
 ) -> io::Result<()> {
     let target = target.for_client(client.ip());
-    let mut server = udp_socket(target)?;
+    let server = udp_socket(target)?;
     let is_foreign = bind_foreign(&server, SocketAddr::new(client.ip(), 0))?;
-    match (is_foreign, clients) {
-        (true, Clients::All) => {}
+    if is_foreign && !clients.keeps_address(client.ip(), Proto::Udp, port) {
         // The packet arrived before the rules that forward it.
-        (true, Clients::Own) => return Ok(()),
-        // For the host's own processes, the kernel chooses the source: the host's address in the
-        // cluster.
-        (false, _) => server = udp_socket(target)?,
+        return Ok(());
     }
     server.connect(&target.into())?;
 

@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use weft_kernel::{Backend, Forwarded, ServiceMap};
+use weft_kernel::{Backend, Forwarded, RelaySocket, ServiceMap};
 use weft_lb::{
     ASKS_HOST, ASKS_VIP, HASH_SEED, LbPlan, PreviousPlan, host_fragment, netns_fragment,
 };
+use weft_model::Proto;
 use weft_model::host::LocalFacts;
 use weft_model::nftables::Table;
+use weft_model::objects::{Published, Span};
 use weft_model::view::View;
 
 /// The current plan and its rules.
@@ -41,6 +43,12 @@ impl Balance {
             return Vec::new();
         }
 
+        let redirected: BTreeSet<Span> = plan
+            .publishing
+            .redirected
+            .keys()
+            .map(Published::span)
+            .collect();
         let mut found = Vec::new();
         for (published, front) in &plan.published {
             let vip6 = plan.ipv6.then(|| plan.plan.v6(front.vip).into());
@@ -58,15 +66,31 @@ impl Balance {
             } else {
                 0
             };
+            let listener = match (redirected.contains(&published.span()), published.proto) {
+                (false, _) if !front.is_range() => RelaySocket::AtPort,
+                (true, Proto::Tcp) => RelaySocket::AtOtherPort,
+                // A reply by UDP needs a socket at the published port.
+                _ => RelaySocket::Missing,
+            };
             let backends = plan.services.get(front);
             found.extend(vips.map(|vip| Forwarded {
                 published: published.span(),
                 vip,
                 vip_port: front.port + nth,
                 target: backends.map_or(front.port, |backends| backends.target) + nth,
+                listener,
             }));
         }
         found
+    }
+
+    /// Leaves the IPv6 clients of these ports to the daemon.
+    pub(super) fn relay_ipv6(&mut self, ports: &BTreeSet<Span>) {
+        if self.plan.relayed_ipv6.iter().flatten().ne(ports) {
+            self.plan.relayed_ipv6 = Some(ports.clone());
+            self.host = host_fragment(&self.plan);
+            self.moves = true;
+        }
     }
 
     /// Returns the plan for a view. `last` is reused if nothing has changed.

@@ -47,6 +47,7 @@ use super::jobs::{Basis, InterfaceChange, Job, Jobs, Queue};
 use super::namespaces::{Namespaces, SharedNamespaces};
 use super::pace::{RESYNC_INTERVAL, resync_interval, resync_pause};
 use super::published_path::PublishedPathState;
+use super::relayed_ports::RelayedPorts;
 use super::routed::Routed;
 use super::unmatched::Recorded;
 use super::vxlan::VxlanDevices;
@@ -105,6 +106,7 @@ pub struct Kernel {
     lookups: SharedLookups,
     /// Revision of the lookups in the packet filter.
     names_applied: Arc<AtomicU64>,
+    pub relayed_ipv6: RelayedPorts,
 }
 
 /// Results of the last pass.
@@ -162,6 +164,7 @@ impl Kernel {
             status: Arc::default(),
             lookups: SharedLookups::default(),
             names_applied: Arc::default(),
+            relayed_ipv6: RelayedPorts::default(),
         };
 
         let ipv6 = weft_kernel::ipv6_available();
@@ -470,7 +473,10 @@ impl Worker {
         // forwarded unfiltered.
         let netns_rules = self.netns_rules(&policed, &facts, &balance, refuses_ended);
         let mut host_plan = plan_host(&view, &facts).with_ports(balance.forwarded(), &self.ports);
-        let host_rules = self.host_rules(&policed, &facts, &host_plan, &balance);
+        let host_rules = self.host_rules(&policed, &facts, &host_plan, &mut balance);
+        if balance.plan.relayed_ipv6.is_some() {
+            host_plan.relay_ipv6();
+        }
         let rules = netns_rules.clone().and(host_rules.clone());
         if rules.is_ok() {
             let known = Outside {
@@ -689,13 +695,14 @@ impl Worker {
         view: &View,
         facts: &LocalFacts,
         plan: &HostPlan,
-        balance: &Balance,
+        balance: &mut Balance,
     ) -> Result<(), Refused> {
         let guard = self
             .host
             .guard(plan, &self.record.state)
             .map_err(|error| Refused::at(Part::Host, &error))?;
 
+        balance.relay_ipv6(guard.relayed_ipv6());
         let filter = filter::host_filter(view, facts, &guard);
         let result = self
             .host_table
@@ -706,6 +713,9 @@ impl Worker {
             .map_err(|error| Refused::at(Part::HostRules, &error));
         if self.host_table.was_changed() {
             self.record_restored(Part::HostRules);
+        }
+        if result.is_ok() {
+            self.kernel.relayed_ipv6.set(guard.relayed_ipv6().clone());
         }
         result
     }

@@ -51,6 +51,7 @@ const NOTES: &[&str] = &[
     "bridge-rule-skipped",
     "input-rule-skipped",
     "name-spans-projects",
+    "ipv6-clients-relayed",
     "no-fast-path",
     "node-drained",
     "published-past-firewall",

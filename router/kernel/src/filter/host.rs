@@ -1,13 +1,13 @@
 //! The base filter of the host's namespace.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::Ipv4Net;
 use weft_model::Proto;
 use weft_model::host::LocalFacts;
 use weft_model::layout::HOST_VETH;
 use weft_model::nftables::{Policy, Table, anonymous};
-use weft_model::objects::Guest;
+use weft_model::objects::{Guest, Span};
 use weft_model::rules;
 use weft_model::view::View;
 
@@ -41,6 +41,11 @@ pub(super) fn device_key(index: u32, name: &str) -> (&'static str, String) {
 }
 
 impl Guard {
+    /// Returns the published ports whose IPv6 clients must pass through the daemon.
+    pub fn relayed_ipv6(&self) -> &BTreeSet<Span> {
+        &self.protection.relayed
+    }
+
     /// Drops packets from the devices, if their input and output device compare by `operator`.
     fn rules(&self, operator: &str) -> Vec<String> {
         let mut groups: BTreeMap<_, Vec<String>> = BTreeMap::new();
@@ -121,6 +126,7 @@ pub fn host_filter(view: &View, local: &LocalFacts, guard: &Guard) -> Table {
     host_input(&mut table, view);
     outside::host_chain(&mut table, view);
     host_forward(&mut table, view, local, guard);
+    host_firewall::relay_limits(&mut table, &guard.protection);
     host_firewall::renumber(&mut table, &guard.protection);
     table
 }

@@ -20,6 +20,19 @@ pub(super) fn limits(table: &mut Table, protection: &Protection) -> Vec<String> 
     ]
 }
 
+/// Adds the chain to which the balancer sends the first packet of a relayed IPv6 client.
+pub(super) fn relay_limits(table: &mut Table, protection: &Protection) {
+    if protection.relayed.is_empty() {
+        return;
+    }
+
+    let rules = rules![
+        entrances(table, "base_relay_limits", &protection.relay),
+        entrances(table, "base_user_limits", &protection.docker_user)
+    ];
+    table.chain("base_relayed", rules);
+}
+
 /// Adds the chain that selects a packet's entrance, and returns the jump to it.
 fn entrances(table: &mut Table, name: &str, entrances: &[Entrance]) -> Vec<String> {
     let mut rules = Vec::new();

@@ -269,6 +269,9 @@ impl BootFiles {
                 Opening::DockerUser => format!("-o {HOST_VETH} -j DOCKER-USER"),
                 Opening::Outgoing => format!("-i {HOST_VETH} -j ACCEPT"),
                 Opening::Replies => format!("-o {HOST_VETH} -m conntrack --ctdir REPLY -j ACCEPT"),
+                Opening::RelayReplies => {
+                    format!("-i {HOST_VETH} -m conntrack --ctdir REPLY -j ACCEPT")
+                }
                 Opening::Incoming => format!("-o {HOST_VETH} -j ACCEPT"),
             };
             (at, rule)

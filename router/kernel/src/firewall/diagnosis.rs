@@ -1,6 +1,6 @@
 //! Reports the traffic that the host's firewall drops, each with the command that allows it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use weft_model::Proto;
@@ -9,13 +9,15 @@ use weft_model::objects::{HostPorts, Span};
 
 use super::advice::{BootFiles, Traffic};
 use super::evaluate::{Checks, Position};
-use super::needs::{Device, Forwarded, Needs, uplinks};
+use super::needs::{Device, Forwarded, Needs, RelaySocket, uplinks};
 use super::openings::{Opening, Openings};
+use super::possible::{Doubt, doubt};
 use super::published::{Forms, Named, to_socket};
 use super::ranges::Ranges;
+use super::relaying::Relaying;
 use super::table::{Hook, Owner, Table, TableFamily, fates};
 use super::{Packet, RULE_COMMENT, bypassed, saved};
-use crate::warning::{Advice, KernelWarning};
+use crate::warning::{Advice, Hindrance, KernelWarning};
 
 /// Kubernetes' default range.
 const NODE_PORTS: Span = Span {
@@ -51,7 +53,7 @@ impl<'a> Diagnosis<'a> {
     }
 
     /// Checks everything except weft's own ports, after weft has added its rules.
-    pub(crate) fn check(&mut self, needs: &Needs) {
+    pub(crate) fn check(&mut self, needs: &Needs, relaying: &Relaying) {
         for &(proto, port) in &needs.open {
             let traffic = Traffic::FromContainers(proto, port);
             let packet = Packet {
@@ -71,7 +73,7 @@ impl<'a> Diagnosis<'a> {
             return;
         }
 
-        self.check_skipped_input(needs);
+        self.report.notes.extend(relaying.notes());
         self.check_skipped_forward(needs);
         for (chain, bridge) in bypassed::drops_for_bridges(self.tables, self.devices, needs) {
             let note = KernelWarning::BridgeRuleSkipped { chain, bridge };
@@ -80,12 +82,16 @@ impl<'a> Diagnosis<'a> {
 
         let mut is_opened = true;
         for table in self.tables {
+            let mut openings = Openings::of(table, self.tables, self.devices);
+            if relaying.is_used() {
+                openings.admit_relay(table, needs.ranges[1]);
+            }
             // firewalld accepts published ports without weft's rules.
-            is_opened &= self.check_openings(table) || table.owner() == Owner::Firewalld;
+            is_opened &= self.check_openings(table, openings) || table.owner() == Owner::Firewalld;
         }
         // Otherwise the following drops are consequences of a reported one.
         if is_opened {
-            self.check_published(needs);
+            self.check_published(needs, relaying);
             self.check_node_ports(needs);
             self.check_lans(needs);
         }
@@ -141,7 +147,7 @@ impl<'a> Diagnosis<'a> {
                         ..packet.clone()
                     };
                     let fate = table.rules.fate(base, &packet, Checks::Passed);
-                    let at = &fate.unconsidered_drop()?.at;
+                    let at = table.cause(fate.unconsidered_drop()?);
                     Some((is_v6, self.files.allow(table, at, traffic)))
                 });
                 let drops: Vec<_> = drops.collect();
@@ -176,7 +182,7 @@ impl<'a> Diagnosis<'a> {
                 // Exceptions, such as for one user, don't make the cluster reachable for the host.
                 let is_closed = fate.is_closed() || (port.is_none() && fate.admitted().is_empty());
                 if is_closed && let Some(dropped) = fate.unconsidered_drop() {
-                    let advice = self.files.allow(table, &dropped.at, traffic);
+                    let advice = self.files.allow(table, table.cause(dropped), traffic);
                     self.warn(match port {
                         Some(port) => KernelWarning::TunnelDropped { port, advice },
                         None => KernelWarning::OutputDropped { advice },
@@ -187,8 +193,7 @@ impl<'a> Diagnosis<'a> {
     }
 
     /// Returns whether the table has weft's rules, and none against weft.
-    fn check_openings(&mut self, table: &Table) -> bool {
-        let openings = Openings::of(table, self.tables, self.devices);
+    fn check_openings(&mut self, table: &Table, openings: Openings) -> bool {
         let is_complete = openings.wanted.is_empty() || openings.are_in(table);
         let wanted: Vec<_> = openings.wanted.into_iter().collect();
         let program = table.iptables();
@@ -209,6 +214,11 @@ impl<'a> Diagnosis<'a> {
                     rule: at.rule,
                 },
             });
+        }
+
+        for at in &openings.shared {
+            let chain = table.full_name(&at.chain);
+            self.warn(KernelWarning::ForwardsDropped { chain, rule: None });
         }
 
         for (at, opening) in &wanted {
@@ -249,39 +259,17 @@ impl<'a> Diagnosis<'a> {
             advice: self.files.open(&table, &wanted),
         });
 
-        if family == TableFamily::Ip6 && needs.published.iter().any(|port| port.vip.is_ipv6()) {
-            let chain = format!("{program} INPUT");
-            self.report
-                .notes
-                .push(KernelWarning::InputRuleSkipped { chain });
+        let ports: Vec<_> = needs
+            .published_ipv6()
+            .map(|port| port.published.to_string())
+            .collect();
+        if family == TableFamily::Ip6 && !ports.is_empty() {
+            self.report.notes.push(KernelWarning::InputRuleSkipped {
+                chain: format!("{program} INPUT"),
+                ports: ports.join(", "),
+                why: Hindrance::ForwardRule,
+            });
         }
-    }
-
-    /// Reports the drops for incoming traffic that weft can't apply to IPv6 clients.
-    fn check_skipped_input(&mut self, needs: &Needs) {
-        let named = Named::at(self.tables, Hook::Input);
-        let addresses = named.address_groups(self.devices);
-        let mut packets = Vec::new();
-        for (port, _) in named.groups(needs.published.iter().filter(|port| port.vip.is_ipv6())) {
-            for device in self.devices {
-                let addresses = addresses.iter().map(|group| group.first().copied());
-                packets.extend(addresses.map(|ip| to_socket(Some(device), ip, port.published)));
-            }
-        }
-
-        let mut chains = BTreeSet::new();
-        for (table, fate) in packets
-            .iter()
-            .flat_map(|packet| fates(self.tables, Hook::Input, packet))
-        {
-            if !fate.admitted().is_empty() {
-                chains.extend(fate.skipped.iter().map(|at| table.full_name(&at.chain)));
-            }
-        }
-        let notes = chains
-            .into_iter()
-            .map(|chain| KernelWarning::InputRuleSkipped { chain });
-        self.report.notes.extend(notes);
     }
 
     /// Reports the drops for a port's other number that neither the kernel nor weft applies.
@@ -311,7 +299,7 @@ impl<'a> Diagnosis<'a> {
         }
     }
 
-    fn check_published(&mut self, needs: &Needs) {
+    fn check_published(&mut self, needs: &Needs, relaying: &Relaying) {
         let forward = Named::at(self.tables, Hook::Forward);
         let input = Named::at(self.tables, Hook::Input);
         let is_v6_only = uplinks(self.devices)
@@ -332,9 +320,20 @@ impl<'a> Diagnosis<'a> {
         for port in parts {
             let is_v6 = port.vip.is_ipv6();
             let ports = port.published;
-            let drops = by_class
-                .entry((forward.class(&port), input.class(&port)))
-                .or_insert_with(|| self.default_drops(self.probes(&port, needs)));
+            let is_relayed = is_v6 && relaying.relayed().any(|own| own.meets(&ports).is_some());
+            let class = (forward.class(&port), input.class(&port), is_relayed);
+            let drops = by_class.entry(class).or_insert_with(|| {
+                let mut probes = self.probes(&port, needs);
+                // Only the kernel knows whether it drops these clients.
+                probes.retain(|(hook, packet)| {
+                    !is_relayed
+                        || !matches!(
+                            doubt(self.tables, *hook, packet),
+                            Some(Doubt::UnknownCondition(_))
+                        )
+                });
+                self.default_drops(probes)
+            });
             if is_v6 == is_v6_only {
                 are_all_closed &= drops.iter().any(|found| found.is_closed);
                 first_note.get_or_insert(self.report.notes.len());
@@ -372,6 +371,7 @@ impl<'a> Diagnosis<'a> {
             vip: range.addr(),
             vip_port: NODE_PORTS.first,
             target: NODE_PORTS.first,
+            listener: RelaySocket::Missing,
         };
         let traffic = Traffic::Published {
             range,
@@ -435,7 +435,7 @@ impl<'a> Diagnosis<'a> {
         for (hook, packet) in probes {
             for (table, fate) in fates(self.tables, hook, &packet) {
                 if let Some(dropped) = fate.default_drop() {
-                    let at = dropped.at.clone();
+                    let at = table.cause(dropped).clone();
                     let key = (
                         table.is_legacy,
                         table.full_name(&at.chain),
@@ -474,9 +474,9 @@ impl<'a> Diagnosis<'a> {
             for (table, fate) in fates(self.tables, Hook::Forward, &packet) {
                 let is_closed = fate.admitted().intersection(&machines).is_empty();
                 if is_closed && let Some(dropped) = fate.unconsidered_drop() {
-                    let advice = self
-                        .files
-                        .allow(table, &dropped.at, Traffic::Lan(subnet, range));
+                    let advice =
+                        self.files
+                            .allow(table, table.cause(dropped), Traffic::Lan(subnet, range));
                     self.warn(KernelWarning::LanDropped { subnet, advice });
                 }
             }

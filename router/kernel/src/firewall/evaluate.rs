@@ -1,13 +1,14 @@
-//! Follows a packet through the chains of one table, for all source addresses at once.
+//! Follows a packet through the chains of one table, for all source addresses at once. The result
+//! is the likely one: `possible.rs` finds out whether it is certain.
 
 use std::collections::BTreeSet;
 
-use super::matching::Match;
+use super::matching::{Match, Sets};
 use super::ranges::Ranges;
-use super::{Base, Chains, Packet, Rule, Verdict};
+use super::{Base, Chains, Packet, Verdict};
 
 /// Maximum depth of jumps, as in the kernel.
-const MAX_DEPTH: usize = 16;
+pub(super) const MAX_DEPTH: usize = 16;
 
 /// A rule of a table, or the end of a chain.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,6 +22,8 @@ pub(crate) struct Position {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Dropped {
     pub(super) at: Position,
+    /// The jumps that lead there, beginning in the base chain.
+    pub(super) callers: Vec<Position>,
     /// Whether the rule, or a jump to it, names `weft0` or the packet's port.
     pub(super) is_specific: bool,
 }
@@ -82,21 +85,15 @@ pub(super) enum Checks {
 struct Walk<'a> {
     chains: &'a Chains,
     packet: &'a Packet,
-    /// The same packet with its second port.
-    alias: Option<Packet>,
+    callers: Vec<Position>,
     checks: Checks,
     fate: Fate,
 }
 
 impl Walk<'_> {
     /// Returns the clients whose packets return from the chain.
-    fn chain(
-        &mut self,
-        chain: &str,
-        mut clients: Ranges,
-        is_specific: bool,
-        depth: usize,
-    ) -> Ranges {
+    fn chain(&mut self, chain: &str, mut clients: Ranges, is_specific: bool) -> Ranges {
+        let depth = self.callers.len();
         if depth > MAX_DEPTH {
             return clients;
         }
@@ -104,7 +101,7 @@ impl Walk<'_> {
         let mut returned = Vec::new();
         let mut is_check = false;
         for rule in self.chains.chains.get(chain).into_iter().flatten() {
-            let Some(found) = self.matches(rule) else {
+            let Some(found) = self.chains.matches_either(rule, self.packet, Sets::AsRead) else {
                 continue;
             };
             let matched = clients.intersection(&found.clients);
@@ -116,7 +113,8 @@ impl Walk<'_> {
             };
 
             let is_specific = is_specific || found.is_specific;
-            self.fate.has_specific_accept |= is_specific && *verdict == Verdict::Accept;
+            self.fate.has_specific_accept |=
+                is_specific && matches!(verdict, Verdict::Accept | Verdict::Unknown);
             self.fate.has_exceptions |= found.has_exemptions;
             let position = || Position {
                 chain: chain.to_owned(),
@@ -136,11 +134,11 @@ impl Walk<'_> {
 
             clients = clients.without(&matched);
             match verdict {
-                Verdict::Accept | Verdict::SourceNat => {}
+                Verdict::Accept | Verdict::SourceNat | Verdict::Unknown => {}
                 Verdict::Return => returned.push(matched),
-                Verdict::Goto(to) => returned.push(self.chain(to, matched, is_specific, depth + 1)),
+                Verdict::Goto(to) => returned.push(self.call(position(), to, matched, is_specific)),
                 Verdict::Jump(to) => {
-                    let back = self.chain(to, matched, is_specific, depth + 1);
+                    let back = self.call(position(), to, matched, is_specific);
                     if !back.is_empty() {
                         clients = clients.iter().chain(back.iter()).collect();
                     }
@@ -149,6 +147,7 @@ impl Walk<'_> {
                     self.fate.drops.push((
                         Dropped {
                             at: position(),
+                            callers: self.callers.clone(),
                             is_specific,
                         },
                         matched,
@@ -163,11 +162,11 @@ impl Walk<'_> {
             .collect()
     }
 
-    fn matches(&self, rule: &Rule) -> Option<Match> {
-        self.chains.matches(rule, self.packet).or_else(|| {
-            let found = self.chains.matches(rule, self.alias.as_ref()?)?;
-            found.is_specific.then_some(found)
-        })
+    fn call(&mut self, from: Position, to: &str, clients: Ranges, is_specific: bool) -> Ranges {
+        self.callers.push(from);
+        let returned = self.chain(to, clients, is_specific);
+        self.callers.pop();
+        returned
     }
 
     fn applies(&self, found: &Match) -> bool {
@@ -181,17 +180,11 @@ impl Chains {
         let mut walk = Walk {
             chains: self,
             packet,
-            alias: packet
-                .port
-                .zip(packet.alias)
-                .map(|((proto, _), alias)| Packet {
-                    port: Some((proto, alias)),
-                    ..packet.clone()
-                }),
+            callers: Vec::new(),
             checks,
             fate: Fate::default(),
         };
-        let rest = walk.chain(&base.name, Ranges::all(), false, 0);
+        let rest = walk.chain(&base.name, Ranges::all(), false);
 
         if base.drops {
             let at = Position {
@@ -201,6 +194,7 @@ impl Chains {
             walk.fate.drops.push((
                 Dropped {
                     at,
+                    callers: Vec::new(),
                     is_specific: false,
                 },
                 rest,
@@ -236,7 +230,7 @@ impl Chains {
     }
 
     /// Whether a rule has this verdict, or jumps to a rule with it.
-    fn can_end_in(&self, rule: &Match, verdict: &Verdict, packet: &Packet) -> bool {
+    pub(super) fn can_end_in(&self, rule: &Match, verdict: &Verdict, packet: &Packet) -> bool {
         let targets = rule.verdicts.iter().filter_map(Verdict::target);
         let mut later = targets.flat_map(|to| self.reachable(to, packet));
         rule.verdicts.contains(verdict) || later.any(|found| found.verdicts.contains(verdict))

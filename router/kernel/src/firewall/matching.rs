@@ -7,6 +7,13 @@ use weft_model::layout::HOST_VETH;
 use super::ranges::{Ranges, aligned, host_bits};
 use super::{Chains, Comparison, Element, Expression, Field, Packet, Rule, Verdict};
 
+/// The sets whose elements count as known.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sets {
+    AsRead,
+    Exact,
+}
+
 /// A rule that matches at least some of the packets.
 pub(super) struct Match {
     /// Has several entries for a verdict map with an unknown key.
@@ -17,6 +24,8 @@ pub(super) struct Match {
     pub(super) is_uncertain: bool,
     /// Whether the rule exempts the members of an unreadable list.
     pub(super) has_exemptions: bool,
+    /// Whether the rule has an unknown condition that most packets meet.
+    pub(super) is_assumed: bool,
     /// Whether the rule names `weft0` or the packet's port.
     pub(super) is_specific: bool,
     /// Ports that the rule names, if the packet's port is unknown.
@@ -108,6 +117,19 @@ impl Register {
 }
 
 impl Match {
+    fn of_all() -> Self {
+        Self {
+            verdicts: Vec::new(),
+            clients: Ranges::all(),
+            is_uncertain: false,
+            has_exemptions: false,
+            is_assumed: false,
+            is_specific: false,
+            ports: Vec::new(),
+            destinations: Vec::new(),
+        }
+    }
+
     /// Adds the condition that a register has one of these values. Returns `None` if no packet
     /// meets it.
     fn require(&mut self, register: &Register, values: Ranges, is_negated: bool) -> Option<()> {
@@ -172,15 +194,28 @@ fn singles_out(field: Field, values: &Ranges, own: &[u8]) -> bool {
 impl Chains {
     /// Returns `None` if the rule matches none of these packets.
     pub(super) fn matches(&self, rule: &Rule, packet: &Packet) -> Option<Match> {
+        self.matches_with(rule, packet, Sets::AsRead)
+    }
+
+    /// Also matches a rule that names the packet's second port.
+    pub(super) fn matches_either(&self, rule: &Rule, packet: &Packet, sets: Sets) -> Option<Match> {
+        self.matches_with(rule, packet, sets).or_else(|| {
+            let (proto, _) = packet.port?;
+            let alias = Packet {
+                port: Some((proto, packet.alias?)),
+                ..packet.clone()
+            };
+            self.matches_with(rule, &alias, sets)
+                .filter(|found| found.is_specific)
+        })
+    }
+
+    fn matches_with(&self, rule: &Rule, packet: &Packet, sets: Sets) -> Option<Match> {
         let mut registers: BTreeMap<u32, Register> = BTreeMap::new();
-        let mut found = Match {
-            verdicts: Vec::new(),
-            clients: Ranges::all(),
-            is_uncertain: false,
-            has_exemptions: false,
-            is_specific: false,
-            ports: Vec::new(),
-            destinations: Vec::new(),
+        let mut found = Match::of_all();
+        let elements = |set: &String| {
+            let is_known = sets == Sets::AsRead || !self.inexact.contains(set);
+            self.sets.get(set).filter(|_| is_known)
         };
         let load = |field| Register {
             field,
@@ -235,12 +270,12 @@ impl Chains {
                     is_verdict_map: true,
                     ..
                 } => {
-                    if let Some(map) = self.sets.get(set) {
+                    if let Some(map) = elements(set) {
                         found.look_up_verdict(&read(register), map);
                     } else {
-                        // A map that was not read can drop any packet.
+                        // A map that was not read can have any verdict.
                         found.is_uncertain = true;
-                        found.verdicts.push(Verdict::Drop);
+                        found.verdicts.extend([Verdict::Drop, Verdict::Unknown]);
                     }
                 }
                 Expression::LookUp {
@@ -250,7 +285,7 @@ impl Chains {
                     ..
                 } => {
                     let register = read(register);
-                    match self.sets.get(set).and_then(|set| register.spans(set)) {
+                    match elements(set).and_then(|set| register.spans(set)) {
                         Some(spans) => {
                             let values = spans.into_iter().map(|(span, _)| span).collect();
                             found.require(&register, values, *is_negated)?;
@@ -260,6 +295,7 @@ impl Chains {
                     }
                 }
                 Expression::NotListed => found.has_exemptions = true,
+                Expression::Assumed => found.is_assumed = true,
                 Expression::Verdict(verdict) => found.verdicts.push(verdict.clone()),
                 Expression::Unknown => {
                     found.is_uncertain = true;

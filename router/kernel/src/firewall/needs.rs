@@ -25,6 +25,12 @@ pub(crate) struct Needs {
     pub(crate) name_server: Option<IpAddr>,
 }
 
+impl Needs {
+    pub(super) fn published_ipv6(&self) -> impl Iterator<Item = &Forwarded> {
+        self.published.iter().filter(|port| port.vip.is_ipv6())
+    }
+}
+
 /// A published port or range in one IP version. A range has the same numbers on all sides.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forwarded {
@@ -34,6 +40,16 @@ pub struct Forwarded {
     pub vip_port: u16,
     /// Port of the containers.
     pub target: u16,
+    pub listener: RelaySocket,
+}
+
+/// The daemon's socket that can relay the outside clients of a published port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RelaySocket {
+    AtPort,
+    /// A rule must select the socket, as for a range of TCP ports.
+    AtOtherPort,
+    Missing,
 }
 
 /// A device of the host that has a default route, or an address that is not link-local.
@@ -43,6 +59,7 @@ pub(crate) struct Device {
     pub(crate) index: u32,
     pub(crate) is_uplink: bool,
     pub(crate) is_loopback: bool,
+    pub(crate) is_bridge: bool,
     pub(crate) addresses: Vec<IpNet>,
 }
 

@@ -5,11 +5,13 @@
 
 use std::collections::BTreeSet;
 
+use ipnet::IpNet;
 use weft_model::layout::HOST_VETH;
 
 use super::evaluate::{Checks, Position};
 use super::needs::{Device, uplinks};
 use super::packet::OTHER_DEVICE;
+use super::ranges::Ranges;
 use super::table::{Hook, Owner, Table, TableFamily};
 use super::{Base, Chains, Expression, Field, Packet, RULE_COMMENT, Rule, Verdict};
 
@@ -29,6 +31,8 @@ pub(crate) enum Opening {
     Replies,
     /// Accepts all packets to `weft0`. weft's own table limits them to published ports and LANs.
     Incoming,
+    /// Accepts replies from `weft0` to the host itself, while the daemon relays IPv6 clients.
+    RelayReplies,
 }
 
 impl Opening {
@@ -54,7 +58,7 @@ impl Opening {
                 Some(Self::DockerUser)
             }
             (
-                Field::Out,
+                Field::In | Field::Out,
                 [
                     Expression::Load {
                         field: Field::Direction,
@@ -63,7 +67,11 @@ impl Opening {
                     _,
                     _,
                 ],
-            ) => Some(Self::Replies),
+            ) => Some(if *field == Field::In {
+                Self::RelayReplies
+            } else {
+                Self::Replies
+            }),
             _ => None,
         }
     }
@@ -73,8 +81,19 @@ impl Opening {
             Self::DockerUser => "applies DOCKER-USER to",
             Self::Outgoing => "accepts packets from",
             Self::Replies => "accepts replies to",
+            Self::RelayReplies => "accepts replies from",
             Self::Incoming => "accepts packets to",
         }
+    }
+}
+
+impl Chains {
+    pub(super) fn without_openings(&self) -> Self {
+        let mut rules = self.clone();
+        for chain in rules.chains.values_mut() {
+            chain.retain(|rule| Opening::of(rule).is_none());
+        }
+        rules
     }
 }
 
@@ -85,16 +104,15 @@ pub(crate) struct Openings {
     pub(crate) wanted: BTreeSet<(Position, Opening)>,
     /// Rules that drop weft's packets on purpose.
     pub(super) deliberate: BTreeSet<Position>,
+    /// Drops of outgoing connections that weft can't open without voiding another rule.
+    pub(super) shared: BTreeSet<Position>,
 }
 
 impl Openings {
     /// Decides about one of the host's `tables`.
     pub(crate) fn of(table: &Table, tables: &[Table], devices: &[Device]) -> Self {
         let mut openings = Self::default();
-        let mut rules = table.rules.clone();
-        for chain in rules.chains.values_mut() {
-            chain.retain(|rule| Opening::of(rule).is_none());
-        }
+        let rules = table.rules.without_openings();
 
         // With its nftables backend, Docker bypasses nothing in iptables.
         let is_docker_s = table.name == "filter"
@@ -122,7 +140,7 @@ impl Openings {
                     continue;
                 };
 
-                let at = dropped.at.clone();
+                let at = table.cause(dropped).clone();
                 let published = Packet {
                     is_translated: true,
                     ..Packet::to_cluster(None, packet.is_v6)
@@ -134,8 +152,13 @@ impl Openings {
                     continue;
                 }
 
+                if opening == Opening::Outgoing && table.serves_other_rules(dropped, &packet) {
+                    openings.shared.insert(at);
+                    continue;
+                }
+
                 let is_bypassed = match opening {
-                    Opening::Incoming => is_docker_s && is_after_docker(&rules, &at),
+                    Opening::Incoming => is_docker_s && is_after_docker(&rules, &dropped.at),
                     // firewalld has accepted published ports before, so this only adds the LANs.
                     _ => is_firewalld && published.default_drop().is_none(),
                 };
@@ -154,6 +177,21 @@ impl Openings {
             *opening != Opening::Replies || !all.contains(&(at.clone(), Opening::Incoming))
         });
         openings
+    }
+
+    /// Adds the rules that the daemon needs to relay IPv6 clients to this range. A list of allowed
+    /// clients or of bogons would also drop the backends' replies.
+    pub(crate) fn admit_relay(&mut self, table: &Table, cluster: IpNet) {
+        if !table.takes_input_rules() || !table.family.versions().contains(&true) {
+            return;
+        }
+
+        let rules = table.rules.without_openings();
+        for base in table.bases(Hook::Input) {
+            let reply = rules.possible(base, &Packet::reply_to_relay(), &Ranges::of_net(cluster));
+            self.wanted
+                .extend(reply.first_drop.map(|at| (at, Opening::RelayReplies)));
+        }
     }
 
     /// Protects published ports at boot, when the firewall has filled `DOCKER-USER` and weft runs

@@ -16,10 +16,11 @@ pub(super) const STATE_DNAT: u32 = 128;
 /// `IPS_DST_NAT` of linux/netfilter/nf_conntrack_common.h.
 pub(crate) const STATUS_DNAT: u32 = 0x20;
 pub(crate) const SYN: u8 = 2;
+const ACK: u8 = 0x10;
 /// Stands for the devices that no rule names. The kernel refuses it as a name.
 pub(super) const OTHER_DEVICE: &str = "/";
 
-/// The first packet of a connection, or a reply to it.
+/// The first packet of a connection, a reply to it, or a later one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Packet {
     pub(crate) from: Option<String>,
@@ -36,6 +37,8 @@ pub(crate) struct Packet {
     /// Whether the packet was translated (DNAT), as for published ports.
     pub(crate) is_translated: bool,
     pub(crate) is_reply: bool,
+    /// Whether the client sends the packet after the first reply.
+    pub(crate) is_later: bool,
 }
 
 impl Packet {
@@ -59,6 +62,16 @@ impl Packet {
         }
     }
 
+    /// Returns a backend's reply to the daemon, which relays an IPv6 client.
+    pub(super) fn reply_to_relay() -> Self {
+        Self {
+            from: Some(HOST_VETH.to_owned()),
+            is_v6: true,
+            is_reply: true,
+            ..Self::default()
+        }
+    }
+
     /// Replaces a part of the IP header by its meaning in this packet's IP version.
     pub(super) fn resolve(&self, field: Field) -> Field {
         let Field::Header { offset, length } = field else {
@@ -75,7 +88,7 @@ impl Packet {
     pub(super) fn value(&self, field: Field) -> Option<Vec<u8>> {
         let word = |value: u32| value.to_ne_bytes().to_vec();
         let if_translated = |bit| if self.is_translated { bit } else { 0 };
-        let state = if self.is_reply {
+        let state = if self.is_reply || self.is_later {
             STATE_ESTABLISHED
         } else {
             STATE_NEW
@@ -90,6 +103,7 @@ impl Packet {
             Field::Protocol => self.port.map(|(protocol, _)| vec![protocol]),
             Field::Port => self.port.map(|(_, port)| port.to_be_bytes().to_vec()),
             Field::OriginalPort => self.original_port.map(|port| port.to_be_bytes().to_vec()),
+            Field::TcpFlags if self.is_later => Some(vec![ACK]),
             Field::TcpFlags => (!self.is_reply).then(|| vec![SYN]),
             Field::State => Some(word(state)),
             Field::IptablesState => Some(word(state | if_translated(STATE_DNAT))),

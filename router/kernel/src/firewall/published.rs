@@ -2,14 +2,16 @@
 //!
 //! * Docker serves IPv6 clients of a default bridge from a socket, so the rules for incoming
 //!   traffic decide. weft forwards these clients, and applies the same decision itself ([`Limit`]).
+//!   If it can't, it relays them (`relaying.rs`), and applies the rules for forwarded traffic.
 //! * Rules for forwarded traffic see the container's port. weft translates to a port of a virtual
 //!   IP, which can have another number. Such packets are *renumbered* while they pass these rules.
 //! * Until Docker starts, no packet reaches `DOCKER-USER`. weft can't link that chain in
 //!   iptables-legacy, so it applies the chain's decision itself.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
+use ipnet::IpNet;
 use weft_model::Proto;
 use weft_model::objects::Span;
 
@@ -29,6 +31,10 @@ pub(crate) struct Protection {
     pub(crate) forward: Vec<Entrance>,
     /// Limits from the chain `DOCKER-USER` of iptables-legacy, while Docker has not linked it.
     pub(crate) docker_user: Vec<Entrance>,
+    /// Ports whose IPv6 clients pass through the daemon.
+    pub(crate) relayed: BTreeSet<Span>,
+    /// Limits for these clients from the rules for forwarded traffic.
+    pub(crate) relay: Vec<Entrance>,
     /// The containers' port for a port of a virtual IP.
     pub(crate) renumbered: BTreeMap<(Proto, IpAddr, u16), u16>,
 }
@@ -52,6 +58,7 @@ pub(crate) struct Limit {
 
 /// The ports and destinations that rules name. Packets that no rule distinguishes are evaluated
 /// only once.
+#[derive(Default)]
 pub(super) struct Named {
     ports: BTreeSet<Ranges>,
     port_bounds: BTreeSet<u128>,
@@ -91,6 +98,16 @@ impl Named {
         Self::for_packets(tables, hook, &packet)
     }
 
+    pub(super) fn at_hooks(tables: &[Table], hooks: &[Hook]) -> Self {
+        let mut all = Self::default();
+        for named in hooks.iter().map(|hook| Self::at(tables, *hook)) {
+            all.ports.extend(named.ports);
+            all.port_bounds.extend(named.port_bounds);
+            all.address_bounds.extend(named.address_bounds);
+        }
+        all
+    }
+
     /// Includes the rules for traffic that is forwarded to other devices than `weft0`.
     pub(super) fn for_any_device(tables: &[Table]) -> Self {
         let packet = Packet {
@@ -103,8 +120,10 @@ impl Named {
     fn for_packets(tables: &[Table], hook: Hook, like: &Packet) -> Self {
         let mut ports = BTreeSet::new();
         let mut destinations = BTreeSet::new();
-        for is_v6 in [false, true] {
+        // Later packets matter only for the decision to relay IPv6 clients.
+        for (is_v6, is_later) in [(false, false), (true, false), (true, true)] {
             let packet = Packet {
+                is_later,
                 is_v6,
                 ..like.clone()
             };
@@ -146,6 +165,13 @@ impl Named {
         groups.into_values().collect()
     }
 
+    /// Returns one address from each part of an IPv6 network that rules distinguish.
+    pub(super) fn destinations_in(&self, net: IpNet) -> Vec<IpAddr> {
+        let [first, last] = [net.network(), net.broadcast()].map(|ip| aligned(&bytes_of(ip)));
+        let bounds = self.address_bounds.range(first..=last).chain([&first]);
+        bounds.map(|bits| Ipv6Addr::from(*bits).into()).collect()
+    }
+
     /// Splits a range into the parts that rules distinguish.
     pub(super) fn split(&self, port: &Forwarded) -> Vec<Forwarded> {
         let (first, last) = port.ports();
@@ -158,9 +184,9 @@ impl Named {
                     first,
                     ..port.published
                 },
-                vip: port.vip,
                 vip_port: first,
                 target: first,
+                ..*port
             };
             rest.published.last = first - 1;
             parts.push(rest);
@@ -189,7 +215,7 @@ impl Named {
             .collect()
     }
 
-    fn distinguish(&self, one: u16, other: u16) -> bool {
+    pub(super) fn distinguish(&self, one: u16, other: u16) -> bool {
         self.ports
             .iter()
             .any(|ports| ports.contains(one.into()) != ports.contains(other.into()))
@@ -266,7 +292,12 @@ pub(super) fn admitted(tables: &[Table], hook: Hook, packet: &Packet) -> Ranges 
 }
 
 impl Protection {
-    pub(crate) fn of(tables: &[Table], needs: &Needs, devices: &[Device]) -> Self {
+    pub(crate) fn of(
+        tables: &[Table],
+        needs: &Needs,
+        devices: &[Device],
+        relayed: BTreeSet<Span>,
+    ) -> Self {
         if tables.is_empty() {
             return Self::default();
         }
@@ -297,8 +328,21 @@ impl Protection {
         } else {
             &[]
         };
+
+        let mut groups = named.groups(needs.published_ipv6());
+        restrict(&mut groups, |proto| numbers(&relayed, proto));
+        let relay = entrances(devices, &[], |device, _| {
+            limits(&groups, |port| {
+                let Forms { seen, applied } = port.forms(device, needs);
+                let clients = admitted(tables, Hook::Forward, &seen);
+                clients.intersection(&admitted(tables, Hook::Forward, &applied))
+            })
+        });
+
         Self {
-            input: input_entrances(tables, needs, devices),
+            input: input_entrances(tables, needs, devices, &relayed),
+            relay,
+            relayed,
             forward,
             docker_user: docker_user_entrances(tables, needs, devices),
             renumbered: renumbered
@@ -309,9 +353,30 @@ impl Protection {
     }
 }
 
-fn input_entrances(tables: &[Table], needs: &Needs, devices: &[Device]) -> Vec<Entrance> {
+fn numbers(ports: &BTreeSet<Span>, proto: Proto) -> Ranges {
+    let ports = ports.iter().filter(|ports| ports.proto == proto);
+    ports
+        .map(|ports| (ports.first.into(), ports.last.into()))
+        .collect()
+}
+
+/// Reduces groups of ports to these numbers.
+fn restrict(groups: &mut Vec<(Forwarded, Ranges)>, wanted: impl Fn(Proto) -> Ranges) {
+    for (port, numbers) in groups.iter_mut() {
+        *numbers = numbers.intersection(&wanted(port.published.proto));
+    }
+    groups.retain(|(_, numbers)| !numbers.is_empty());
+}
+
+fn input_entrances(
+    tables: &[Table],
+    needs: &Needs,
+    devices: &[Device],
+    relayed: &BTreeSet<Span>,
+) -> Vec<Entrance> {
     let named = Named::at(tables, Hook::Input);
-    let groups = named.groups(needs.published.iter().filter(|port| port.vip.is_ipv6()));
+    let mut groups = named.groups(needs.published_ipv6());
+    restrict(&mut groups, |proto| numbers(relayed, proto).complement());
     entrances(
         devices,
         &named.address_groups(devices),

@@ -15,6 +15,11 @@ impl Ranges {
         Self::between(0, u128::MAX)
     }
 
+    /// Returns all IPv6 addresses except the link-local and multicast ones, and those between them.
+    pub(crate) fn routable_ipv6() -> Self {
+        Self::between(0, aligned(&[0xfe, 0x80]) - 1)
+    }
+
     pub(crate) fn between(first: u128, last: u128) -> Self {
         [(first, last)].into_iter().collect()
     }
@@ -26,6 +31,10 @@ impl Ranges {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u128, u128)> + '_ {
         self.0.iter().copied()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -65,7 +74,12 @@ impl Ranges {
     }
 
     pub(crate) fn without(mut self, other: &Self) -> Self {
-        for (first, last) in other.0.iter().copied().rev() {
+        // Each cut moves all later ranges, which is faster than a copy only for a single cut.
+        if other.len() > 1 {
+            return self.intersection(&other.complement());
+        }
+
+        if let [(first, last)] = other.0[..] {
             let at = self.overlapping(first, last);
             let cut = &self.0[at.clone()];
             let before = cut

@@ -5,6 +5,9 @@ use super::ranges::Ranges;
 use super::table::{Base, Hook, Table, TableFamily};
 use super::{Chains, Expression, Field, Rule, Verdict, padded_name};
 
+/// Extensions whose conditions are all in their options.
+const KNOWN_MATCHES: [&str; 6] = ["comment", "conntrack", "multiport", "state", "tcp", "udp"];
+
 /// Parses the table `filter`. Lines that are neither chains nor rules are ignored.
 pub(crate) fn parse(family: TableFamily, text: &str) -> Table {
     let mut rules = Chains::default();
@@ -85,7 +88,10 @@ fn expressions(words: &[&str], known: &Chains) -> Vec<Expression> {
                 is_not = true;
                 continue;
             }
-            "-m" | "--comment" | "--limit" | "--limit-burst" => drop(value()),
+            // Some extensions, such as `rpfilter`, are a condition without any option.
+            "-m" => expressions
+                .extend((!KNOWN_MATCHES.contains(&value())).then_some(Expression::Assumed)),
+            "--comment" | "--limit" | "--limit-burst" => drop(value()),
             "-i" => expressions.extend(Expression::equals(Field::In, device(value()), is_not)),
             "-o" => expressions.extend(Expression::equals(Field::Out, device(value()), is_not)),
             "-p" => expressions.extend(Expression::equals(
@@ -174,7 +180,8 @@ fn ports(field: Field, list: &str, is_negated: bool) -> Expression {
 /// Returns `None` if the packet continues with the next rule.
 fn verdict(how: &str, target: &str, known: &Chains) -> Option<Verdict> {
     match target {
-        "ACCEPT" | "NFQUEUE" => Some(Verdict::Accept),
+        "ACCEPT" => Some(Verdict::Accept),
+        "NFQUEUE" | "QUEUE" => Some(Verdict::Unknown),
         "DROP" | "REJECT" => Some(Verdict::Drop),
         "RETURN" => Some(Verdict::Return),
         chain if !known.chains.contains_key(chain) => None,

@@ -113,6 +113,11 @@ impl Table {
         }
     }
 
+    /// Whether weft can add rules for incoming traffic.
+    pub(super) fn takes_input_rules(&self) -> bool {
+        !self.is_legacy && self.owner() != Owner::Firewalld
+    }
+
     pub(super) fn iptables(&self) -> &'static str {
         match (self.family == TableFamily::Ip6, self.is_legacy) {
             (false, false) => "iptables",

@@ -5,12 +5,13 @@ use weft_model::warning::Remedy;
 use super::advice::BootFiles;
 use super::diagnosis::{Diagnosis, FirewallReport};
 use super::evaluate::Checks;
-use super::needs::{Device, Forwarded, Needs};
+use super::needs::{Device, Forwarded, Needs, RelaySocket};
 use super::openings::Openings;
 use super::published::Protection;
+use super::relaying::Relaying;
 use super::table::{Table, TableFamily};
 use super::*;
-use crate::warning::KernelWarning;
+use crate::warning::{Hindrance, KernelWarning};
 
 /// Parses iptables rules that are separated by semicolons. `policy` is that of `FORWARD`.
 fn table(policy: &str, rules: &str) -> Table {
@@ -28,6 +29,7 @@ fn uplink() -> [Device; 1] {
         index: 2,
         is_uplink: true,
         is_loopback: false,
+        is_bridge: false,
         addresses: vec![
             "198.51.100.1/24".parse().unwrap(),
             "2001:db8::1/64".parse().unwrap(),
@@ -218,6 +220,7 @@ fn publishing(vip: &str) -> Needs {
         vip: vip.parse().unwrap(),
         vip_port: 8080,
         target: 80,
+        listener: RelaySocket::AtPort,
     };
     Needs {
         forwards: true,
@@ -226,6 +229,10 @@ fn publishing(vip: &str) -> Needs {
         ranges: ["10.32.0.0/12", "fd00::/64"].map(|net| net.parse().unwrap()),
         ..Needs::default()
     }
+}
+
+fn unrelayed(tables: &[Table], needs: &Needs, devices: &[Device]) -> Protection {
+    Protection::of(tables, needs, devices, BTreeSet::new())
 }
 
 #[test]
@@ -256,7 +263,7 @@ fn ipv6_clients_are_those_that_input_admits() {
             family: TableFamily::Ip6,
             ..table("ACCEPT", rules)
         };
-        let protection = Protection::of(&[table], &publishing("fd00::1"), &uplink());
+        let protection = unrelayed(&[table], &publishing("fd00::1"), &uplink());
         let clients = protection
             .input
             .first()
@@ -275,7 +282,7 @@ fn packets_are_renumbered_only_for_rules_that_need_it() {
         ("-o docker0 --dport 80 -j ACCEPT", false),
     ] {
         let table = table("ACCEPT", &format!("FORWARD -p tcp {rule}"));
-        let protection = Protection::of(&[table], &publishing("10.47.0.2"), &uplink());
+        let protection = unrelayed(&[table], &publishing("10.47.0.2"), &uplink());
         assert_eq!(!protection.renumbered.is_empty(), expected, "{rule}");
     }
 }
@@ -289,7 +296,7 @@ fn diagnose(table: Table, needs: &Needs, devices: &[Device], saved: &str) -> Fir
     let tables = [table];
     let files = BootFiles(vec![("/etc/iptables/rules.v4", saved.to_owned())]);
     let mut diagnosis = Diagnosis::new(&tables, devices, &files);
-    diagnosis.check(needs);
+    diagnosis.check(needs, &Relaying::of(&tables, needs, devices));
     diagnosis.report
 }
 
@@ -373,7 +380,7 @@ fn drops_for_both_numbers_of_a_port_apply() {
             Some(&Ranges::default()),
         ),
     ] {
-        let found = Protection::of(
+        let found = unrelayed(
             &[table("ACCEPT", &rules)],
             &publishing("10.47.0.2"),
             &uplink(),
@@ -412,26 +419,67 @@ fn a_drop_for_another_device_s_address_applies() {
         ..Device::default()
     };
     let tables = [table6("INPUT -d fd07::1/128 -j DROP")];
-    let found = Protection::of(&tables, &publishing("fd00::1"), &[uplink, lo]).input;
+    let found = unrelayed(&tables, &publishing("fd00::1"), &[uplink, lo]).input;
     assert_eq!(found.len(), 1);
     assert_eq!(found[0].device, None);
     assert_eq!(found[0].address, "fd07::1".parse().ok());
 }
 
 #[test]
-fn a_skipped_drop_for_ipv6_clients_is_a_note() {
-    for (rules, is_noted) in [
+fn ipv6_clients_are_relayed_only_if_an_unknown_condition_decides() {
+    for (rules, is_relayed) in [
         ("INPUT --match-set bans src -j DROP", true),
         ("INPUT --match-set bans src -j mine; mine -j DROP", true),
+        ("INPUT -m limit -j ACCEPT; INPUT -j DROP", true),
+        ("INPUT -j NFQUEUE", true),
+        ("INPUT --ctstate NEW -j ACCEPT; INPUT -j DROP", true),
         ("INPUT --match-set bans src --dport 22 -j DROP", false),
+        ("INPUT --match-set bans src -j DROP; INPUT -j DROP", false),
+        ("INPUT --mark 1 -j ACCEPT", false),
+        ("INPUT -m limit -j mine; mine -j LOG; INPUT -j DROP", false),
         ("INPUT -m rt --rt-type 0 -j DROP", false),
     ] {
-        let notes = diagnose(table6(rules), &publishing("fd00::1"), &uplink(), "").notes;
+        let found = Relaying::of(&[table6(rules)], &publishing("fd00::1"), &uplink());
         assert_eq!(
-            matches!(notes[..], [KernelWarning::InputRuleSkipped { .. }]),
-            is_noted,
+            (found.is_used(), found.is_hindered()),
+            (is_relayed, false),
             "{rules}"
         );
+    }
+}
+
+#[test]
+fn a_port_that_the_daemon_can_not_relay_is_a_note() {
+    for (rule, expected) in [
+        (
+            "FORWARD --match-set others src -j DROP",
+            Hindrance::ForwardRule,
+        ),
+        ("FORWARD -d fd00::7/128 -j DROP", Hindrance::ForwardRule),
+        ("INPUT -i weft0 -j DROP", Hindrance::RelayDropped),
+    ] {
+        let table = table6(&format!("INPUT --match-set bans src -j DROP; {rule}"));
+        let notes = diagnose(table, &publishing("fd00::1"), &uplink(), "").notes;
+        assert!(
+            matches!(notes[..], [KernelWarning::InputRuleSkipped { why, .. }] if why == expected),
+            "{rule}: {notes:?}"
+        );
+    }
+}
+
+#[test]
+fn no_accept_for_containers_is_put_into_a_shared_drop() {
+    let callers = "FORWARD -d 192.0.2.7/32 -j mine; FORWARD -j mine";
+    for (first, expected) in [
+        ("-j LOG", "Outgoing FORWARD 2, Replies FORWARD 2"),
+        ("-p tcp -j REJECT", "Outgoing FORWARD 2, Replies FORWARD 2"),
+        // Each of the two places would void one of the rules for an address.
+        ("-d 192.0.2.8/32 -j DROP", "Replies mine 2"),
+    ] {
+        let table = table("ACCEPT", &format!("{callers}; mine {first}; mine -j DROP"));
+        assert_eq!(wanted(&table), expected, "{first}");
+        let is_opened = Openings::of(&table, &[], &uplink()).shared.is_empty();
+        assert_eq!(is_opened, expected.contains("Outgoing"));
     }
 }
 
@@ -541,7 +589,7 @@ fn weft_applies_docker_user_of_iptables_legacy_until_docker_links_it() {
             is_legacy,
             ..table("ACCEPT", rules)
         }];
-        let found = Protection::of(&tables, &publishing("10.47.0.2"), &uplink());
+        let found = unrelayed(&tables, &publishing("10.47.0.2"), &uplink());
         found
             .docker_user
             .first()

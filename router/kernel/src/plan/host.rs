@@ -60,7 +60,10 @@ pub fn plan_host(view: &View, local: &LocalFacts) -> HostPlan {
         add_cluster_routes(&mut kernel, [range6.into()], GATEWAY6.into(), source);
     }
     if local.publishing.relayed {
-        add_relay_routes(&mut kernel, local.ipv6);
+        add_relay_route(&mut kernel, Ipv4Net::default().into());
+        if local.ipv6 {
+            add_relay_route(&mut kernel, Ipv6Net::default().into());
+        }
     }
 
     let forwards = !local.publishing.ports.is_empty()
@@ -93,27 +96,23 @@ pub fn plan_host(view: &View, local: &LocalFacts) -> HostPlan {
 
 /// Delivers packets with the relay mark to the daemon's sockets, whatever their destination address
 /// is.
-fn add_relay_routes(kernel: &mut Kernel, ipv6: bool) {
-    let any4: IpNet = Ipv4Net::default().into();
-    let any6: IpNet = Ipv6Net::default().into();
-    for to in std::iter::once(any4).chain(ipv6.then_some(any6)) {
-        let key = RouteKey {
-            table: RELAY_TABLE,
-            to,
-            metric: METRIC_ROUTE,
-        };
-        kernel.routes.insert(key, plain_route(Via::Local));
+fn add_relay_route(kernel: &mut Kernel, to: IpNet) {
+    let key = RouteKey {
+        table: RELAY_TABLE,
+        to,
+        metric: METRIC_ROUTE,
+    };
+    kernel.routes.insert(key, plain_route(Via::Local));
 
-        kernel.rules.insert(Rule {
-            family: Family::of_net(&to),
-            priority: RELAY_TABLE,
-            selector: Selector::Mark {
-                mark: RELAY_MARK,
-                mask: RELAY_MARK_MASK,
-            },
-            action: RuleAction::Lookup(RELAY_TABLE),
-        });
-    }
+    kernel.rules.insert(Rule {
+        family: Family::of_net(&to),
+        priority: RELAY_TABLE,
+        selector: Selector::Mark {
+            mark: RELAY_MARK,
+            mask: RELAY_MARK_MASK,
+        },
+        action: RuleAction::Lookup(RELAY_TABLE),
+    });
 }
 
 fn add_cluster_routes(
@@ -163,6 +162,11 @@ impl HostPlan {
             .collect();
         self.needs.published = published;
         self
+    }
+
+    /// Adds the route for replies to IPv6 clients that the daemon relays.
+    pub fn relay_ipv6(&mut self) {
+        add_relay_route(&mut self.kernel, Ipv6Net::default().into());
     }
 
     /// Returns the plan adapted to other programs' routing. If a family has routes or ip rules that

@@ -142,7 +142,7 @@ impl Joined {
 
         // Published ports must be known before the first rules replace the old ones, or clients'
         // addresses would be lost.
-        let options = PortOptions::of(config);
+        let options = PortOptions::of(config, kernel.relayed_ipv6.clone());
         let ports = PortServer::new(&view, options, inheritance.placeholders, inheritance.relays);
         let ports = tokio::sync::Mutex::new(ports);
         let runtime_ports = RuntimePorts::of(&view, &attachments);

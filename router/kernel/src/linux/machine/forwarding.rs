@@ -221,7 +221,7 @@ impl Masqueraded {
         for chain in nfnetlink::chains()? {
             let is_of_v6 = chain.family.versions().contains(&true);
             if is_of_v6 && chain.hook == Some(Hook::NatPostrouting) && chain.table != NFT_TABLE {
-                let rules = ruleset::read(chain.family, &chain.table)?;
+                let rules = ruleset::read(chain.family, &chain.table, ruleset::Lists::Short)?;
                 sources.extend(rules.masqueraded(&chain.name).iter());
             }
         }

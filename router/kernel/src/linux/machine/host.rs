@@ -83,11 +83,12 @@ impl Host {
     pub fn current() -> Result<Self> {
         let namespace = open(OWN, OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty())
             .doing(|| format!("open {OWN}"))?;
+        let transactions = OwnTransactions::default();
         Ok(Self {
             namespace,
-            transactions: OwnTransactions::default(),
             vxlan_filters: Mutex::default(),
-            firewall: Mutex::default(),
+            firewall: Mutex::new(HostFirewall::new(transactions.clone())),
+            transactions,
             masqueraded: Mutex::default(),
             nat_keepalive: Mutex::default(),
         })

@@ -1,9 +1,10 @@
 //! Reads nf_tables by netlink instead of running nft, which would list whole maps. Reading chains
 //! and rules takes microseconds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
+use std::ops::ControlFlow;
 
 use nix::sys::socket::SockProtocol;
 
@@ -19,6 +20,7 @@ const NFNL_MSG_BATCH_END: u16 = 17;
 const NFNL_BATCH_GENID: u16 = 1;
 const NFT_MSG_GETCHAIN: u16 = 4;
 const NFT_MSG_GETRULE: u16 = 7;
+const NFT_MSG_GETSET: u16 = 10;
 const NFT_MSG_GETSETELEM: u16 = 13;
 const NFT_MSG_GETGEN: u16 = 16;
 const NFTA_GEN_ID: u16 = 1;
@@ -32,6 +34,11 @@ const NFTA_RULE_TABLE: u16 = 1;
 const NFTA_RULE_CHAIN: u16 = 2;
 const NFTA_RULE_HANDLE: u16 = 3;
 pub(crate) const NFTA_RULE_USERDATA: u16 = 7;
+const NFTA_SET_TABLE: u16 = 1;
+const NFTA_SET_NAME: u16 = 2;
+const NFTA_SET_FLAGS: u16 = 3;
+const NFT_SET_TIMEOUT: u32 = 0x10;
+const NFT_SET_EVAL: u32 = 0x20;
 const NFTA_SET_ELEM_LIST_TABLE: u16 = 1;
 const NFTA_SET_ELEM_LIST_SET: u16 = 2;
 const NFTA_SET_ELEM_LIST_ELEMENTS: u16 = 3;
@@ -292,14 +299,54 @@ pub(crate) fn list_elements(
     table: &str,
     set: &str,
 ) -> io::Result<Vec<Message>> {
+    Ok(list_elements_up_to(family, table, set, usize::MAX)?.unwrap_or_default())
+}
+
+/// Returns `None` as soon as the set turns out to have more than `max` elements.
+pub(crate) fn list_elements_up_to(
+    family: TableFamily,
+    table: &str,
+    set: &str,
+    max: usize,
+) -> io::Result<Option<Vec<Message>>> {
     let mut body = vec![family.number(), 0, 0, 0];
     push(&mut body, NFTA_SET_ELEM_LIST_TABLE, &terminated(table));
     push(&mut body, NFTA_SET_ELEM_LIST_SET, &terminated(set));
 
-    match open()?.request(kind(NFT_MSG_GETSETELEM), DUMP, &body) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        other => other,
+    let mut answers = Vec::new();
+    let mut count = 0;
+    let result = open()?.each_until(kind(NFT_MSG_GETSETELEM), DUMP, &body, |answer| {
+        let message = [answer.into_message()];
+        count += each_element(&message).count();
+        answers.extend(message);
+        if count > max {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
+    });
+    match result {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok((count <= max).then_some(answers)),
     }
+}
+
+/// Returns the sets of a table whose elements expire, or are added by packets.
+pub(crate) fn changing_sets(family: TableFamily, table: &str) -> io::Result<BTreeSet<String>> {
+    let mut body = vec![family.number(), 0, 0, 0];
+    push(&mut body, NFTA_SET_TABLE, &terminated(table));
+    let answers = match open()?.request(kind(NFT_MSG_GETSET), DUMP, &body) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        other => other?,
+    };
+
+    let changing = answers.iter().filter_map(|message| {
+        let set = message.body.get(HEADER..)?;
+        let flags = be32(attribute(set, NFTA_SET_FLAGS)?)?;
+        let name = attribute(set, NFTA_SET_NAME)?;
+        (flags & (NFT_SET_TIMEOUT | NFT_SET_EVAL) != 0).then(|| text(name))
+    });
+    Ok(changing.collect())
 }
 
 pub(crate) fn each_element(answers: &[Message]) -> impl Iterator<Item = &[u8]> {

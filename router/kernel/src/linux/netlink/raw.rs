@@ -5,6 +5,7 @@
 use std::cell::Cell;
 use std::io;
 use std::net::IpAddr;
+use std::ops::ControlFlow;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 use nix::sys::socket::{
@@ -43,7 +44,7 @@ pub(crate) struct Answer<'a> {
 }
 
 impl Answer<'_> {
-    fn into_message(self) -> Message {
+    pub(crate) fn into_message(self) -> Message {
         Message {
             kind: self.kind,
             flags: self.flags,
@@ -123,7 +124,21 @@ impl RawSocket {
         kind: u16,
         flags: u16,
         body: &[u8],
-        take: impl FnMut(Answer<'_>),
+        mut take: impl FnMut(Answer<'_>),
+    ) -> io::Result<()> {
+        self.each_until(kind, flags, body, |answer| {
+            take(answer);
+            ControlFlow::Continue(())
+        })
+    }
+
+    /// Like [`Self::each`], but can stop early. The socket then refuses further dumps.
+    pub(crate) fn each_until(
+        &self,
+        kind: u16,
+        flags: u16,
+        body: &[u8],
+        take: impl FnMut(Answer<'_>) -> ControlFlow<()>,
     ) -> io::Result<()> {
         let mut message = Vec::with_capacity(HEADER + body.len());
         let sequence = self.append(&mut message, kind, flags, body)?;
@@ -201,7 +216,11 @@ impl RawSocket {
         Ok(getsockname::<NetlinkAddr>(self.fd.as_raw_fd())?.pid())
     }
 
-    fn answers(&self, sequence: u32, mut take: impl FnMut(Answer<'_>)) -> io::Result<()> {
+    fn answers(
+        &self,
+        sequence: u32,
+        mut take: impl FnMut(Answer<'_>) -> ControlFlow<()>,
+    ) -> io::Result<()> {
         let mut buffer = vec![0; BUFFER];
         loop {
             let length = recv(self.fd.as_raw_fd(), &mut buffer, MsgFlags::empty())?;
@@ -212,7 +231,10 @@ impl RawSocket {
                 match message.kind {
                     NLMSG_DONE => return Ok(()),
                     NLMSG_ERROR => return code(message.body),
-                    _ => take(message),
+                    _ => {}
+                }
+                if take(message).is_break() {
+                    return Ok(());
                 }
             }
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
+use netlink_packet_route::link::InfoKind;
 use netlink_packet_route::route::RouteType;
 use weft_model::layout::HOST_VETH;
 
@@ -91,6 +92,7 @@ pub(crate) fn devices(rtnl: &Rtnl) -> io::Result<Vec<Device>> {
             addresses: own.map(|address| address.net).collect(),
             is_uplink: !link.loopback && uplinks.contains(&link.index),
             is_loopback: link.loopback,
+            is_bridge: link.kind == Some(InfoKind::Bridge),
             index: link.index,
             name: link.name,
         }

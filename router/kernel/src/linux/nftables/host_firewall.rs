@@ -5,6 +5,7 @@ use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use nix::sched::{CloneFlags, unshare};
 use weft_model::layout::NFT_TABLE;
 use weft_model::objects::HostPorts;
 
@@ -14,36 +15,55 @@ use crate::firewall::diagnosis::{Diagnosis, FirewallReport};
 use crate::firewall::needs::{Device, Needs};
 use crate::firewall::openings::{DOCKER_BRIDGES, DOCKER_USER, Openings};
 use crate::firewall::published::Protection;
+use crate::firewall::relaying::Relaying;
 use crate::firewall::table::{Base, Hook, Table, TableFamily};
 use crate::firewall::{Chains, bypassed};
 use crate::linux::netlink::nfnetlink;
 use crate::linux::netlink::rtnl::Rtnl;
+use crate::linux::netlink::transactions::{ForeignChanges, OwnTransactions};
 use crate::linux::netlink::uplinks;
 use crate::linux::nftables::iptables_legacy::IptablesLegacy;
-use crate::linux::nftables::{openings, ruleset};
-use crate::linux::system::netns::inside;
-use crate::warning::KernelWarning;
+use crate::linux::nftables::ruleset::Lists;
+use crate::linux::nftables::{command, openings, ruleset};
+use crate::linux::system::netns::{alone, inside};
+use crate::warning::{Hindrance, KernelWarning};
 
 /// How long tables that were read remain valid. Elements of sets expire without a new generation.
 const MAX_AGE: Duration = Duration::from_secs(60);
 /// Maximum number of transactions in one pass, while another program keeps changing its rules.
 const MAX_WRITES: usize = 16;
+/// The expressions that relayed ports need. A kernel without them would refuse weft's whole table.
+const RELAY_PROBE: &str = "table inet probe { chain probe {
+    type filter hook prerouting priority 0; meta l4proto tcp socket transparent 1 tproxy ip6 to :1;
+}; }";
 
 /// The host's firewall. Results are reused until their inputs change.
 #[derive(Debug, Default)]
 pub(crate) struct HostFirewall {
     generation: u32,
+    transactions: OwnTransactions,
+    foreign: Option<ForeignChanges>,
     read_at: Option<Instant>,
     legacy: IptablesLegacy,
     tables: Vec<Table>,
     devices: Vec<Device>,
     needs: Needs,
     protection: Protection,
+    relaying: Relaying,
+    /// Whether the kernel has accepted [`RELAY_PROBE`].
+    can_relay: bool,
     /// The last report, with weft's own ports at that time.
     report: Option<(HostPorts, FirewallReport)>,
 }
 
 impl HostFirewall {
+    pub(crate) fn new(transactions: OwnTransactions) -> Self {
+        Self {
+            transactions,
+            ..Self::default()
+        }
+    }
+
     /// Reads the firewall at the start of a pass, and returns the rules that weft's table needs.
     pub(crate) fn protection(&mut self, rtnl: &Rtnl, needs: &Needs) -> Result<Protection> {
         self.refresh(rtnl, needs).doing(reading)?;
@@ -72,7 +92,7 @@ impl HostFirewall {
         let mut diagnosis = Diagnosis::new(&self.tables, &self.devices, &files);
         if !self.tables.is_empty() {
             diagnosis.check_ports(ports);
-            diagnosis.check(needs);
+            diagnosis.check(needs, &self.relaying);
         }
         for family in self.legacy.unreadable() {
             diagnosis.check_unreadable(*family, needs);
@@ -82,12 +102,13 @@ impl HostFirewall {
     }
 
     fn refresh(&mut self, rtnl: &Rtnl, needs: &Needs) -> io::Result<()> {
-        let generation = nfnetlink::generation()?;
+        self.generation = nfnetlink::generation()?;
+        let foreign = Some(self.transactions.foreign_at(self.generation));
         let unreadable = self.legacy.unreadable().to_vec();
         let mut has_changed = *needs != self.needs;
 
         let legacy = self.legacy.tables();
-        let is_current = generation == self.generation
+        let is_current = foreign == self.foreign
             && self.read_at.is_some_and(|at| at.elapsed() < MAX_AGE)
             && self
                 .tables
@@ -95,10 +116,10 @@ impl HostFirewall {
                 .filter(|table| table.is_legacy)
                 .eq(legacy);
         if !is_current {
-            let tables = read_tables(legacy)?;
+            let tables = read_tables(legacy, Lists::Short)?;
             has_changed |= tables != self.tables;
             self.tables = tables;
-            self.generation = generation;
+            self.foreign = foreign;
             self.read_at = Some(Instant::now());
         }
 
@@ -109,12 +130,58 @@ impl HostFirewall {
             uplinks::devices(rtnl)?
         };
         if has_changed || devices != self.devices || unreadable != self.legacy.unreadable() {
-            self.protection = Protection::of(&self.tables, needs, &devices);
+            if let Err(error) = self.decide(needs, &devices) {
+                // The next pass must not take the old results for those of these tables.
+                self.tables.clear();
+                self.read_at = None;
+                return Err(error);
+            }
             self.devices = devices;
             self.needs.clone_from(needs);
             self.report = None;
         }
         Ok(())
+    }
+
+    fn decide(&mut self, needs: &Needs, devices: &[Device]) -> io::Result<()> {
+        self.choose_relayed_ports(needs, devices);
+        if self.relaying.needs_long_lists(&self.tables, needs, devices) {
+            self.tables = read_tables(self.legacy.tables(), Lists::All)?;
+            self.choose_relayed_ports(needs, devices);
+        }
+
+        let relayed = self.relaying.relayed().collect();
+        self.protection = Protection::of(&self.tables, needs, devices, relayed);
+        Ok(())
+    }
+
+    fn choose_relayed_ports(&mut self, needs: &Needs, devices: &[Device]) {
+        self.relaying = Relaying::of(&self.tables, needs, devices);
+        if self.legacy.unreadable().contains(&TableFamily::Ip6) {
+            self.relaying.hinder(Hindrance::ForwardRule);
+        }
+
+        if self.relaying.is_used() && !self.can_relay {
+            match probe_relay() {
+                Ok(()) => self.can_relay = true,
+                Err(error) => {
+                    tracing::debug!(%error, "can't relay IPv6 clients");
+                    self.relaying.hinder(Hindrance::Kernel);
+                }
+            }
+        }
+    }
+
+    fn openings(&self, table: &Table, needs: &Needs) -> Openings {
+        if !needs.forwards {
+            return Openings::default();
+        }
+
+        let mut openings = Openings::of(table, &self.tables, &self.devices);
+        if self.relaying.is_used() {
+            openings.admit_relay(table, needs.ranges[1]);
+        }
+        openings
     }
 
     fn write(&mut self, rtnl: &Rtnl, needs: &Needs) -> io::Result<()> {
@@ -123,10 +190,7 @@ impl HostFirewall {
             let tables = self.tables.iter().filter(|table| {
                 !table.is_legacy && !refused.contains(&(table.family, table.name.clone()))
             });
-            let mut planned = tables.map(|table| match needs.forwards {
-                true => (table, Openings::of(table, &self.tables, &self.devices)),
-                false => (table, Openings::default()),
-            });
+            let mut planned = tables.map(|table| (table, self.openings(table, needs)));
             let Some((table, wanted)) = planned.find(|(table, wanted)| !wanted.are_in(table))
             else {
                 return Ok(());
@@ -148,6 +212,13 @@ impl HostFirewall {
     }
 }
 
+fn probe_relay() -> io::Result<()> {
+    alone(|| {
+        unshare(CloneFlags::CLONE_NEWNET)?;
+        command::feed(RELAY_PROBE).map_err(io::Error::other)
+    })
+}
+
 fn reading() -> String {
     "read the host's firewall".to_owned()
 }
@@ -161,7 +232,7 @@ pub(crate) fn remove(rtnl: &Rtnl) -> Result<()> {
 
 /// Returns a problem for each of these ports that the firewall blocks. Changes nothing.
 pub(crate) fn blocked_ports(ports: &HostPorts, files: &BootFiles) -> Result<Vec<KernelWarning>> {
-    let tables = read_tables(IptablesLegacy::default().tables()).doing(reading)?;
+    let tables = read_tables(IptablesLegacy::default().tables(), Lists::Short).doing(reading)?;
     let mut diagnosis = Diagnosis::new(&tables, &[], files);
     diagnosis.check_ports(ports);
     Ok(diagnosis.report.warnings)
@@ -206,7 +277,7 @@ pub(crate) fn boot_files() -> BootFiles {
 }
 
 /// Reads other programs' tables that filter packets.
-fn read_tables(legacy: &[Table]) -> io::Result<Vec<Table>> {
+fn read_tables(legacy: &[Table], lists: Lists) -> io::Result<Vec<Table>> {
     let mut found: BTreeMap<_, Vec<Base>> = BTreeMap::new();
     for chain in nfnetlink::chains()? {
         let is_ours = chain.table == NFT_TABLE || chain.table.starts_with("weft_");
@@ -231,7 +302,7 @@ fn read_tables(legacy: &[Table]) -> io::Result<Vec<Table>> {
 
     let mut tables = legacy.to_vec();
     for ((family, name), bases) in found {
-        let rules = ruleset::read(family, &name)?;
+        let rules = ruleset::read(family, &name, lists)?;
         tables.push(Table {
             family,
             name,

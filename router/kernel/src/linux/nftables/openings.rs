@@ -68,7 +68,7 @@ pub(crate) fn replace(table: &Table, openings: &Openings, generation: u32) -> io
 }
 
 fn expressions(opening: Opening, owner: Owner) -> Vec<u8> {
-    let side = if opening == Opening::Outgoing {
+    let side = if matches!(opening, Opening::Outgoing | Opening::RelayReplies) {
         META_IIFNAME
     } else {
         META_OIFNAME
@@ -76,8 +76,10 @@ fn expressions(opening: Opening, owner: Owner) -> Vec<u8> {
     let mut rule = is_meta(side, &terminated(HOST_VETH));
 
     match (opening, owner) {
-        (Opening::Replies, Owner::Iptables | Owner::Ufw) => rule.extend(xtables::is_reply()),
-        (Opening::Replies, _) => {
+        (Opening::Replies | Opening::RelayReplies, Owner::Iptables | Owner::Ufw) => {
+            rule.extend(xtables::is_reply())
+        }
+        (Opening::Replies | Opening::RelayReplies, _) => {
             rule.extend(expression("ct", &numbers(&[(1, REG), (2, CT_DIRECTION)])));
             rule.extend(is_equal(&[1]));
         }

@@ -1,9 +1,9 @@
 //! Parses other programs' nftables rules for [`crate::firewall`].
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
 
-use crate::firewall::{Chains, Comparison, Element, Expression, Field, Rule, Verdict};
+use crate::firewall::{Chains, Comparison, Element, Expression, Field, MAX_LIST, Rule, Verdict};
 use crate::linux::netlink::nfnetlink::{self, TableFamily};
 use crate::linux::netlink::raw::{attribute, attributes, be32, text};
 use crate::linux::nftables::encode::{NETWORK_HEADER, TRANSPORT_HEADER};
@@ -24,8 +24,20 @@ const NFT_SET_ELEM_INTERVAL_END: u32 = 1;
 const NFT_REG_VERDICT: u32 = 0;
 const NFT_NAT_SNAT: u32 = 0;
 
+const IPV6_SOURCE: Field = Field::Header {
+    offset: 8,
+    length: 16,
+};
+
+/// The lists of IPv6 clients to read. The kernel needs a second to list 100,000 prefixes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lists {
+    Short,
+    All,
+}
+
 /// Reads all chains of a table, and those sets and maps that may be looked up with a known value.
-pub(crate) fn read(family: TableFamily, table: &str) -> io::Result<Chains> {
+pub(crate) fn read(family: TableFamily, table: &str, lists: Lists) -> io::Result<Chains> {
     let mut found = Chains::default();
     for message in nfnetlink::list_rules(family, table, None)? {
         let attributes = message.body.get(nfnetlink::HEADER..).unwrap_or_default();
@@ -37,14 +49,36 @@ pub(crate) fn read(family: TableFamily, table: &str) -> io::Result<Chains> {
     }
 
     let rules = found.chains.values().flatten();
-    let requested: BTreeSet<String> = rules
-        .flat_map(|rule| relevant_sets(&rule.expressions))
-        .collect();
-    for set in requested {
-        let answers = nfnetlink::list_elements(family, table, &set)?;
+    let mut requested = BTreeMap::new();
+    for (set, field) in rules.flat_map(|rule| relevant_sets(&rule.expressions)) {
+        *requested.entry(set).or_insert(true) &= field == IPV6_SOURCE;
+    }
+    if !requested.is_empty() {
+        found.inexact = nfnetlink::changing_sets(family, table)?;
+    }
+
+    for (set, is_of_clients) in requested {
+        // A range has two elements, and a set of ranges begins with an end.
+        let max = if is_of_clients && lists == Lists::Short {
+            2 * MAX_LIST + 1
+        } else {
+            usize::MAX
+        };
+        if is_of_clients {
+            found.client_lists.insert(set.clone());
+        }
+        let Some(answers) = nfnetlink::list_elements_up_to(family, table, &set, max)? else {
+            found.inexact.insert(set);
+            continue;
+        };
+
         let mut elements: Vec<_> = nfnetlink::each_element(&answers)
             .filter_map(element)
             .collect();
+        // A catch-all element has no key.
+        if elements.len() < nfnetlink::each_element(&answers).count() {
+            found.inexact.insert(set.clone());
+        }
         elements.sort();
         found.sets.insert(set, elements);
     }
@@ -53,7 +87,7 @@ pub(crate) fn read(family: TableFamily, table: &str) -> io::Result<Chains> {
 
 /// Returns the sets that rules look up with a known packet property. Sets of addresses can be
 /// long, so only those of IPv6 are read, whose rules weft applies itself.
-fn relevant_sets(expressions: &[Expression]) -> impl Iterator<Item = String> + '_ {
+fn relevant_sets(expressions: &[Expression]) -> impl Iterator<Item = (String, Field)> + '_ {
     expressions
         .iter()
         .enumerate()
@@ -61,19 +95,20 @@ fn relevant_sets(expressions: &[Expression]) -> impl Iterator<Item = String> + '
             let Expression::LookUp { register, set, .. } = expression else {
                 return None;
             };
-            let loaded = expressions[..at]
-                .iter()
-                .rev()
-                .find_map(|expression| match expression {
-                    Expression::Load { to, field } if to == register => Some(*field),
-                    _ => None,
-                });
-            let is_relevant = match loaded? {
+            let loaded =
+                expressions[..at]
+                    .iter()
+                    .rev()
+                    .find_map(|expression| match expression {
+                        Expression::Load { to, field } if to == register => Some(*field),
+                        _ => None,
+                    })?;
+            let is_relevant = match loaded {
                 Field::Header { length: 1 | 16, .. } => true,
                 Field::Header { .. } | Field::Unknown => false,
                 _ => true,
             };
-            is_relevant.then(|| set.clone())
+            is_relevant.then(|| (set.clone(), loaded))
         })
 }
 
@@ -111,8 +146,8 @@ fn rule(attributes_of_rule: &[u8]) -> Option<Rule> {
 /// Parses an expression. Returns `None` if it only counts, logs or modifies the packet.
 fn parse_expression(name: &str, data: &[u8]) -> Option<Expression> {
     match name {
-        // A single packet is below every rate. The flag stands for `limit rate over`.
-        "limit" if number(data, 5).unwrap_or(0) == 0 => None,
+        // The flag stands for `limit rate over`.
+        "limit" if number(data, 5).unwrap_or(0) == 0 => Some(Expression::Assumed),
         "counter" | "log" | "notrack" | "last" => None,
         "immediate" => decision(data),
         "reject" => Some(Expression::Verdict(Verdict::Drop)),
@@ -120,7 +155,7 @@ fn parse_expression(name: &str, data: &[u8]) -> Option<Expression> {
         "nat" if number(data, 1) == Some(NFT_NAT_SNAT) => {
             Some(Expression::Verdict(Verdict::SourceNat))
         }
-        "queue" => Some(Expression::Verdict(Verdict::Accept)),
+        "queue" => Some(Expression::Verdict(Verdict::Unknown)),
         "meta" | "ct" | "payload" => load(name, data),
         "bitwise" => mask(data).or(Some(Expression::Unknown)),
         "cmp" => compare(data).or(Some(Expression::Unknown)),
@@ -161,8 +196,9 @@ fn verdict(data: &[u8]) -> Option<Verdict> {
     let chain = attribute(verdict, NFTA_VERDICT_CHAIN).map(text);
     match number(verdict, NFTA_VERDICT_CODE)?.cast_signed() {
         0 => Some(Verdict::Drop),
-        // Accepted, stolen or queued.
-        1..=3 => Some(Verdict::Accept),
+        1 => Some(Verdict::Accept),
+        // Stolen or queued.
+        2 | 3 => Some(Verdict::Unknown),
         -3 => chain.map(Verdict::Jump),
         -4 => chain.map(Verdict::Goto),
         -5 => Some(Verdict::Return),

@@ -43,7 +43,7 @@ pub(super) fn add_match(rule: &mut Rule, data: &[u8]) {
             rule.comment = info.split(|byte| *byte == 0).next().map(text);
             return;
         }
-        ("limit", _) => return,
+        ("limit", _) => Some(vec![Expression::Assumed]),
         ("rt", _) => Some(vec![Expression::never()]),
         ("conntrack", CONNTRACK_REVISION) => xt_conntrack(info),
         ("tcp", _) => xt_tcp(info).map(|ports| vec![ports]),
@@ -149,7 +149,7 @@ pub(super) fn xt_target(data: &[u8]) -> Option<Expression> {
     match attribute(data, 1).map(text)?.as_str() {
         "REJECT" | "DROP" => Some(Expression::Verdict(Verdict::Drop)),
         "MASQUERADE" | "SNAT" => Some(Expression::Verdict(Verdict::SourceNat)),
-        "NFQUEUE" => Some(Expression::Verdict(Verdict::Accept)),
+        "NFQUEUE" => Some(Expression::Verdict(Verdict::Unknown)),
         _ => None,
     }
 }
