@@ -9,13 +9,13 @@ compiler_packages=(cc:gcc /usr/include/stdio.h:libc6-dev)
 kernel_packages=(nft:nftables ip:iproute2 ethtool:ethtool ping:iputils-ping sysctl:procps conntrack:conntrack iptables:iptables)
 host_packages=("${kernel_packages[@]}" curl:curl dig:dnsutils tcpdump:tcpdump nsenter:util-linux busybox-static)
 wireguard_packages=(wg-quick:wireguard-tools wireguard-go:wireguard-go)
-engine_packages=("${host_packages[@]}" "${wireguard_packages[@]}" mmdebstrap:mmdebstrap musl-gcc:musl-tools dnsmasq:dnsmasq-base)
+engine_packages=("${host_packages[@]}" "${wireguard_packages[@]}" mmdebstrap:mmdebstrap musl-gcc:musl-tools dnsmasq:dnsmasq-base ipset:ipset)
 server_packages=(sshd:openssh-server ssh:openssh-client sudo:sudo /lib/systemd/systemd:systemd dbus-daemon:dbus-daemon)
 lab_packages=(
     "${host_packages[@]}" "${server_packages[@]}" podman:podman runc:runc /usr/lib/cni/loopback:containernetworking-plugins
     musl-gcc:musl-tools ufw:ufw firewalld:firewalld prometheus:prometheus nfcapd:nfdump haproxy:haproxy redis-server:redis-server
     "${wireguard_packages[@]}" bird:bird2 dnsmasq:dnsmasq-base zbarimg:zbar-tools
-    mkfs.ext4:e2fsprogs
+    mkfs.ext4:e2fsprogs ipset:ipset
 )
 declare -A app_packages=(
     [discovery]='serf avahi-daemon avahi-utils dbus libjgroups-java default-jre-headless cyclonedds-tools'
@@ -27,7 +27,7 @@ declare -A app_packages=(
 # Topics of scenarios that have a step of their own. All others belong to the step `lab`.
 separate_topics=(apps:: engines:: large::sessions overload:: packages:: protocol::python:: released:: stacks:: static_program:: ui::page:: unattended::)
 # Topics with engines that test only weft's own decisions, which are the same with each version of an engine.
-versionless_topics=(engines::apply:: engines::projects::{exposure,generated,homes,layouts,stories}::)
+versionless_topics=(engines::apply:: engines::firewalls::generated:: engines::projects::{exposure,generated,homes,layouts,stories}::)
 # The simulator's test that plain tests/run includes.
 first_seeds=clusters::seeds_0_to_9_keep_every_promise
 # Virtual environment with the Python packages of tests/protocol.

@@ -1,5 +1,7 @@
 //! Real firewalls on the hosts, each with its own files and message bus.
 
+pub(crate) mod relayed;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -102,6 +104,7 @@ fn weft_works_beside_ufw_and_after_its_reload() {
     let connection = scene.hold();
     let output = h1.weft(&["doctor"]).stdout;
     assert!(!output.contains("rule-skipped"), "{output}");
+    assert!(!output.contains("ipv6-clients-relayed"), "{output}");
     ufw.run("ufw reload");
     scene.all_ways_are_open(&web);
     wait_for_answers(&scene.lab, &connection);
@@ -235,6 +238,49 @@ fn docker_user_of_iptables_legacy_applies_without_docker() {
 }
 
 #[test]
+fn a_shared_chain_keeps_dropping_for_earlier_rules() {
+    let scene = Scene::new("logdrop");
+    let Scene {
+        lab,
+        h1,
+        h2,
+        outside,
+        ..
+    } = &scene;
+    let _forbidden = crate::external::serve(h2);
+    // Release 0.6.0 has left its rule in the chain.
+    let rules = format!(
+        "*filter\n:DOCKER-USER - [0:0]\n:LOGDROP - [0:0]
+-A FORWARD -j DOCKER-USER
+-A FORWARD -j LOGDROP
+-A DOCKER-USER -d {0} -j LOGDROP
+-A DOCKER-USER -s {0} -j LOGDROP
+-A LOGDROP -m limit --limit 1/min -j LOG
+-A LOGDROP -i weft0 -m comment --comment weft -j ACCEPT
+-A LOGDROP -j DROP\nCOMMIT\n",
+        h2.v4()
+    );
+    h1.run_with(&["iptables-restore"], rules.as_bytes()).ok();
+    h1.up(&[]);
+    let web = h1.serve_with("web", &["-p", "8080:80"]);
+
+    web.ask("tcp", &format!("{}:80", outside.v4())).ok();
+    let forbidden = ["ask", "tcp", &format!("{}:80", h2.v4()), "--wait", "1"];
+    h1.tool(&forbidden).ok();
+    assert!(!web.tool(&forbidden).is_ok());
+
+    // The advised rule must not end up in the shared chain either.
+    let closed = crate::disks::warning(h1, "published-port-dropped").unwrap();
+    let allow = closed["remedy"].as_str().unwrap();
+    h1.paste(&allow.replace("192.0.2.0/24", "0.0.0.0/0")).ok();
+    let ask = ["ask", "tcp", &format!("{}:8080", h1.v4()), "--wait", "1"];
+    lab.wait("clients are served", 20, || outside.tool(&ask).is_ok());
+    assert!(!h2.tool(&ask).is_ok());
+    let shared = h1.paste("iptables -S LOGDROP").ok();
+    assert!(!shared.contains("ACCEPT"), "{shared}");
+}
+
+#[test]
 fn doctor_notes_a_drop_for_docker0_until_weft0_has_it_too() {
     let lab = Lab::new("bridge-rule");
     let host = lab.host("h1", &lab.subnet("a"));
@@ -319,7 +365,7 @@ fn bans_for_a_set_of_destinations_and_for_the_published_port_apply() {
         assert!(!banned.tool(&ask).is_ok(), "{to}");
     }
     let output = h1.weft(&["doctor", "--json"]).stdout;
-    assert!(output.contains("input-rule-skipped"), "{output}");
+    assert!(output.contains("ipv6-clients-relayed"), "{output}");
 }
 
 #[test]

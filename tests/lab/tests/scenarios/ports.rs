@@ -8,7 +8,7 @@ use std::time::Duration;
 use weft_lab::{Container, Host, Lab, Spawned};
 
 /// Starts further servers in a container that serves port 80.
-fn also_at(container: &Container, host: &Host, ports: &[u16]) -> Vec<Spawned> {
+pub(crate) fn also_at(container: &Container, host: &Host, ports: &[u16]) -> Vec<Spawned> {
     let serve = |port: &u16| {
         let port = port.to_string();
         let words = ["serve", "--name", container.name(), "--port", &port];

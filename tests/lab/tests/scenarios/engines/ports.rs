@@ -4,6 +4,7 @@ use weft_lab::{Engine, Host};
 
 use super::compose::{project, write_project};
 use super::docker::{Engines, is_published};
+use crate::firewalls::relayed::{Stage, noted_ports};
 use crate::labels::{warns, words};
 use crate::ports::{leads_to, server};
 
@@ -371,7 +372,7 @@ fn containers_in_two_networks_answer_host_processes() {
 }
 
 /// Installs weft's driver for podman. From then on, weft does not bind the ports of containers.
-pub(super) fn leave_ports_to_podman(host: &Host) {
+fn leave_ports_to_podman(host: &Host) {
     let driver = Host::binary("weft-netavark");
     host.run(&["install", "-D", &driver, "/usr/local/libexec/netavark/weft"])
         .ok();
@@ -406,4 +407,17 @@ fn a_bridge_container_has_the_port_that_weft_has_left_to_podman() {
     assert_eq!(own_answer(&h1, "127.0.0.1:6379"), "");
     h1.weft(&words("port release 6379")).ok();
     leads_to(&lab, &h1, "127.0.0.1:6379", "far");
+}
+
+#[test]
+fn the_kernel_judges_ipv6_clients_of_a_port_that_is_left_to_podman() {
+    let stage = Stage::with("relay-podman", |h1| {
+        h1.boot();
+        leave_ports_to_podman(h1);
+    });
+    stage.admit_by_ipset();
+    stage.serves_only_the_friend("tcp", 8080);
+    stage.h1.weft(&["restart"]).ok();
+    stage.serves_only_the_friend("tcp", 8080);
+    assert_eq!(noted_ports(&stage.h1, "input-rule-skipped"), "8080/udp");
 }
