@@ -1,5 +1,7 @@
 //! Common firewalls protect weft's published ports as they protect a port on Docker's bridge.
 
+mod generated;
+mod rule_sets;
 mod scene;
 
 use scene::Version::{V4, V6};
