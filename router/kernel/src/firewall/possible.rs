@@ -20,6 +20,7 @@ pub(super) struct Possible {
 struct Walk<'a> {
     chains: &'a Chains,
     packet: &'a Packet,
+    base: &'a Base,
     accepted: Vec<(u128, u128)>,
     dropped: Vec<(u128, u128)>,
     first_drop: Option<u64>,
@@ -61,7 +62,9 @@ impl Walk<'_> {
             if !is_known && self.accepted.len() + self.dropped.len() > ended {
                 self.unknown_in.get_or_insert_with(|| chain.to_owned());
             }
-            if depth == 0 && !self.dropped.is_empty() {
+            // A return from the base chain skips its other rules, and ends at its policy.
+            let meets_policy = self.base.drops && !returned.is_empty();
+            if depth == 0 && (meets_policy || !self.dropped.is_empty()) {
                 self.first_drop.get_or_insert(rule.handle);
             }
         }
@@ -90,6 +93,7 @@ impl Chains {
     pub(super) fn possible(&self, base: &Base, packet: &Packet, clients: &Ranges) -> Possible {
         let mut walk = Walk {
             chains: self,
+            base,
             packet,
             accepted: Vec::new(),
             dropped: Vec::new(),

@@ -468,6 +468,15 @@ fn a_port_that_the_daemon_can_not_relay_is_a_note() {
 }
 
 #[test]
+fn replies_to_the_relay_are_accepted_before_a_shortcut_to_the_policy() {
+    let mut table = table6("INPUT -i lo -j ACCEPT; INPUT -g mine");
+    table.bases[1].drops = true;
+    let mut openings = Openings::default();
+    openings.admit_relay(&table, "fd00::/64".parse().unwrap());
+    assert_eq!(openings.wanted.first().unwrap().0.rule, Some(2));
+}
+
+#[test]
 fn no_accept_for_containers_is_put_into_a_shared_drop() {
     let callers = "FORWARD -d 192.0.2.7/32 -j mine; FORWARD -j mine";
     for (first, expected) in [
