@@ -63,11 +63,15 @@ impl<'c, 'a> Contest<'c, 'a> {
             return None;
         }
 
-        // A floating address stays with its application while the address is elsewhere, or while
-        // the application's host is down. Another application may restart here in that time.
+        // A floating address stays with its application while it is elsewhere or still wanted, also
+        // if another application restarts here.
+        let is_wanted = || {
+            self.claims.iter().any(|c| c.place.addr.is_some())
+                || claim.by.has_absent_rival(reservation)
+        };
         let can_take_over = claim.place.addr.is_some()
             || reservation.addr.is_none_or(|ip| ip.is_loopback())
-            || (self.host.has_address(reservation.addr) && !claim.by.has_absent_rival(reservation));
+            || (self.host.has_address(reservation.addr) && !is_wanted());
         let is_next_holder = reservation.addr.is_none()
             && self
                 .next_wildcard
