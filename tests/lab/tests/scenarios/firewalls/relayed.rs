@@ -254,7 +254,4 @@ fn measure_starts_beside_a_long_list() {
         h1.netns().nft(&block_list(&banned, 100_000, hooks));
         report(&hooks.join(" and "));
     }
-
-    let _media = h1.serve_with("media", &words("-p 20000-20999:20000-20999/udp"));
-    report("copied for a UDP range");
 }
