@@ -147,7 +147,7 @@ impl<'a> Diagnosis<'a> {
                         ..packet.clone()
                     };
                     let fate = table.rules.fate(base, &packet, Checks::Passed);
-                    let at = table.cause(fate.unconsidered_drop()?);
+                    let at = table.advised(fate.unconsidered_drop()?, &packet);
                     Some((is_v6, self.files.allow(table, at, traffic)))
                 });
                 let drops: Vec<_> = drops.collect();
@@ -182,7 +182,9 @@ impl<'a> Diagnosis<'a> {
                 // Exceptions, such as for one user, don't make the cluster reachable for the host.
                 let is_closed = fate.is_closed() || (port.is_none() && fate.admitted().is_empty());
                 if is_closed && let Some(dropped) = fate.unconsidered_drop() {
-                    let advice = self.files.allow(table, table.cause(dropped), traffic);
+                    let advice = self
+                        .files
+                        .allow(table, table.advised(dropped, &packet), traffic);
                     self.warn(match port {
                         Some(port) => KernelWarning::TunnelDropped { port, advice },
                         None => KernelWarning::OutputDropped { advice },
@@ -435,7 +437,7 @@ impl<'a> Diagnosis<'a> {
         for (hook, packet) in probes {
             for (table, fate) in fates(self.tables, hook, &packet) {
                 if let Some(dropped) = fate.default_drop() {
-                    let at = table.cause(dropped).clone();
+                    let at = table.advised(dropped, &packet).clone();
                     let key = (
                         table.is_legacy,
                         table.full_name(&at.chain),
@@ -474,9 +476,11 @@ impl<'a> Diagnosis<'a> {
             for (table, fate) in fates(self.tables, Hook::Forward, &packet) {
                 let is_closed = fate.admitted().intersection(&machines).is_empty();
                 if is_closed && let Some(dropped) = fate.unconsidered_drop() {
-                    let advice =
-                        self.files
-                            .allow(table, table.cause(dropped), Traffic::Lan(subnet, range));
+                    let advice = self.files.allow(
+                        table,
+                        table.advised(dropped, &packet),
+                        Traffic::Lan(subnet, range),
+                    );
                     self.warn(KernelWarning::LanDropped { subnet, advice });
                 }
             }

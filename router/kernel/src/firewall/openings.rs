@@ -104,7 +104,7 @@ pub(crate) struct Openings {
     pub(crate) wanted: BTreeSet<(Position, Opening)>,
     /// Rules that drop weft's packets on purpose.
     pub(super) deliberate: BTreeSet<Position>,
-    /// Drops of outgoing connections that weft can't open without voiding another rule.
+    /// Jumps to drops of outgoing connections that weft can't open without voiding another rule.
     pub(super) shared: BTreeSet<Position>,
 }
 
@@ -152,8 +152,12 @@ impl Openings {
                     continue;
                 }
 
-                if opening == Opening::Outgoing && table.serves_other_rules(dropped, &packet) {
-                    openings.shared.insert(at);
+                let jump = table.before_shared(dropped);
+                if opening != Opening::Incoming
+                    && (openings.shared.contains(jump)
+                        || table.serves_other_rules(dropped, &packet))
+                {
+                    openings.shared.insert(jump.clone());
                     continue;
                 }
 

@@ -3,7 +3,7 @@
 
 use super::evaluate::{Dropped, Position};
 use super::ranges::Ranges;
-use super::table::{Owner, Table};
+use super::table::{Base, Hook, Owner, Table};
 use super::{Chains, Expression, Field, Packet, Rule, Verdict};
 
 impl Table {
@@ -14,13 +14,54 @@ impl Table {
         let mut callers = &dropped.callers[..];
         while let [outer @ .., caller] = callers {
             let mut path = callers.iter().chain([at]);
-            if !path.any(|step| self.is_shared(&step.chain)) || self.rules.restricts_before(at) {
+            if !path.any(|step| self.is_shared(&step.chain))
+                || (self.rules.restricts_before(at) && !self.always_drops(&at.chain))
+            {
                 break;
             }
             at = caller;
             callers = outer;
         }
         at
+    }
+
+    /// Returns the rule before which the administrator should accept the packet.
+    pub(super) fn advised<'a>(&self, dropped: &'a Dropped, packet: &Packet) -> &'a Position {
+        if self.serves_other_rules(dropped, packet) {
+            self.before_shared(dropped)
+        } else {
+            self.cause(dropped)
+        }
+    }
+
+    /// Returns the last rule on the path to a drop that precedes all shared chains.
+    pub(super) fn before_shared<'a>(&self, dropped: &'a Dropped) -> &'a Position {
+        let path = dropped.callers.iter().chain([&dropped.at]);
+        let own = path.take_while(|step| !self.is_shared(&step.chain));
+        own.last().unwrap_or(&dropped.at)
+    }
+
+    /// Whether no packet passes the chain. Its rules then only select how to log and refuse.
+    fn always_drops(&self, chain: &str) -> bool {
+        let rules = self.rules.without_openings();
+        let base = Base {
+            name: chain.to_owned(),
+            hook: Hook::Elsewhere,
+            drops: false,
+        };
+        self.family.versions().iter().all(|&is_v6| {
+            [false, true].into_iter().all(|is_reply| {
+                let packet = Packet {
+                    is_v6,
+                    is_reply,
+                    ..Packet::default()
+                };
+                rules
+                    .possible(&base, &packet, &Ranges::all())
+                    .accepted
+                    .is_empty()
+            })
+        })
     }
 
     /// Whether an accept before the [cause](Self::cause) would still void a rule that sends only
@@ -37,6 +78,10 @@ impl Table {
 
         let mut rules = self.rules.reachable(&base.chain, packet);
         rules.retain(|rule| {
+            // Only a ban is meant for replies. A list of a port's clients is not.
+            if packet.is_reply {
+                return !rule.clients.is_majority();
+            }
             rule.is_uncertain || rule.has_exemptions || rule.clients != Ranges::all()
         });
         let verdicts = rules.iter().flat_map(|rule| &rule.verdicts);

@@ -482,14 +482,35 @@ fn no_accept_for_containers_is_put_into_a_shared_drop() {
     for (first, expected) in [
         ("-j LOG", "Outgoing FORWARD 2, Replies FORWARD 2"),
         ("-p tcp -j REJECT", "Outgoing FORWARD 2, Replies FORWARD 2"),
+        (
+            "-p udp --dport 137:139 -j DROP",
+            "Outgoing FORWARD 2, Replies FORWARD 2",
+        ),
+        (
+            "-m addrtype --dst-type BROADCAST -j DROP",
+            "Outgoing FORWARD 2, Replies FORWARD 2",
+        ),
         // Each of the two places would void one of the rules for an address.
-        ("-d 192.0.2.8/32 -j DROP", "Replies mine 2"),
+        ("-d 192.0.2.8/32 -j DROP; mine -p tcp -j ACCEPT", ""),
     ] {
         let table = table("ACCEPT", &format!("{callers}; mine {first}; mine -j DROP"));
         assert_eq!(wanted(&table), expected, "{first}");
         let is_opened = Openings::of(&table, &[], &uplink()).shared.is_empty();
         assert_eq!(is_opened, expected.contains("Outgoing"));
     }
+}
+
+#[test]
+fn neither_advice_nor_replies_void_a_ban_through_a_shared_chain() {
+    let rules = "FORWARD -s 192.0.2.7/32 -j mine; FORWARD -i eth0 -j mine; \
+                 mine -s 192.0.2.8/32 -j DROP; mine -p udp -j ACCEPT; mine -j DROP";
+    let table = table("ACCEPT", rules);
+    assert_eq!(wanted(&table), "");
+
+    let report = diagnose(table, &publishing("10.47.0.2"), &uplink(), "");
+    let report = format!("{report:?}");
+    assert!(report.contains("-I FORWARD 2"), "{report}");
+    assert!(!report.contains("mine"), "{report}");
 }
 
 #[test]

@@ -255,6 +255,8 @@ fn a_shared_chain_keeps_dropping_for_earlier_rules() {
 -A FORWARD -j LOGDROP
 -A DOCKER-USER -d {0} -j LOGDROP
 -A DOCKER-USER -s {0} -j LOGDROP
+-A LOGDROP -p udp --dport 137:139 -j DROP
+-A LOGDROP -m addrtype --dst-type BROADCAST -j DROP
 -A LOGDROP -m limit --limit 1/min -j LOG
 -A LOGDROP -i weft0 -m comment --comment weft -j ACCEPT
 -A LOGDROP -j DROP\nCOMMIT\n",
