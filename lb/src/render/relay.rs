@@ -19,9 +19,14 @@ const IPV6_CLIENTS: &str = "ip6 saddr != fe80::/10";
 /// reach its sockets.
 pub(super) fn mark_replies(table: &mut Table) {
     let keep = !RELAY_MARK_MASK;
+    let replies = format!(
+        "iifname \"{HOST_VETH}\" meta l4proto {{ tcp, udp }} ct direction reply \
+         ct status & dnat == 0"
+    );
     let rules = rules![
-        "iifname \"{HOST_VETH}\" meta l4proto {{ tcp, udp }} socket transparent 1 meta mark set \
-         meta mark and {keep:#x} or {RELAY_MARK:#x}"
+        // `socket` also finds a listener at all addresses for a packet that is only forwarded.
+        "{replies} socket wildcard 1 return",
+        "{replies} socket transparent 1 meta mark set meta mark and {keep:#x} or {RELAY_MARK:#x}"
     ];
     // After reverse path filters such as firewalld's, which would follow the mark's route.
     let hook = "filter hook prerouting priority 1000";

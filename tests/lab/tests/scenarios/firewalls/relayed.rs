@@ -224,6 +224,25 @@ fn a_long_list_for_the_published_number_of_forwarded_traffic_applies() {
 }
 
 #[test]
+fn a_transparent_listener_does_not_capture_outgoing_connections() {
+    let stage = Stage::new("relay-capture");
+    let Stage { h1, friend, .. } = &stage;
+    stage.admit_by_ipset();
+    let media = h1.serve_with("media", &words("-p 20000-20999:20000-20999"));
+    stage.relays("8080/tcp, 20000-20999/tcp, 8080/udp");
+
+    let rules = h1.paste("nft list chain inet weft lb_listeners").ok();
+    let (_, rest) = rules.split_once(" to :").unwrap();
+    let port = rest.split_whitespace().next().unwrap();
+    let _server = crate::external::serve(friend);
+    friend.netns().nft(&format!(
+        "table inet mine {{ chain moved {{ type nat hook prerouting priority -100;
+            tcp dport {port} redirect to :80; }}; }}"
+    ));
+    media.ask("tcp", &format!("[{}]:{port}", friend.v6())).ok();
+}
+
+#[test]
 #[ignore = "a measurement"]
 fn measure_starts_beside_a_long_list() {
     const STARTS: u32 = 10;
