@@ -92,12 +92,15 @@ impl Clients {
         matches!(self, Self::All)
     }
 
-    /// Whether the host's rules let the daemon connect from this client's address.
+    /// Whether the daemon connects from this client's address.
     pub(super) fn keeps_address(&self, client: IpAddr, proto: Proto, port: u16) -> bool {
         match (self, client.to_canonical()) {
             (Self::All, _) => true,
             (Self::OwnAnd(ports), IpAddr::V6(ip)) => {
-                !ip.is_unicast_link_local() && ports.may_include(proto, port) && !is_here(client)
+                // A connection can arrive while the rules change. Policies must never take it for
+                // the host's, even if it fails without these rules.
+                let is_relayed = proto == Proto::Tcp || ports.may_include(proto, port);
+                is_relayed && !ip.is_unicast_link_local() && !is_here(client)
             }
             (Self::OwnAnd(_), IpAddr::V4(_)) => false,
         }
@@ -332,4 +335,17 @@ fn udp_socket(target: SocketAddr) -> io::Result<Socket> {
 fn into_async(socket: Socket) -> io::Result<UdpSocket> {
     socket.set_nonblocking(true)?;
     UdpSocket::from_std(StdUdpSocket::from(socket))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outside_ipv6_client_never_connects_as_the_host() {
+        let ports = RelayedPorts::default();
+        ports.set([].into());
+        let client = "2001:db8::7".parse().unwrap();
+        assert!(Clients::OwnAnd(ports).keeps_address(client, Proto::Tcp, 8080));
+    }
 }

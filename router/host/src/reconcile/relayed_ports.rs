@@ -12,7 +12,7 @@ use weft_model::objects::Span;
 pub struct RelayedPorts(Arc<Mutex<Option<BTreeSet<Span>>>>);
 
 impl RelayedPorts {
-    pub(super) fn set(&self, ports: BTreeSet<Span>) {
+    pub(crate) fn set(&self, ports: BTreeSet<Span>) {
         *self.0.lock() = Some(ports);
     }
 
