@@ -521,9 +521,8 @@ impl Display for DaemonWarning {
             ),
             DaemonWarning::UdpClientsFull { of, max, .. } => write!(
                 f,
-                "the daemon relays packets of {max} clients to {of}, which is the limit; packets \
-                 of further clients are dropped \
-                 until another one has been idle for a minute"
+                "the daemon relays packets of {max} clients to {of}, which is the limit; a new \
+                 client replaces one that has been idle for a second, or is dropped"
             ),
             DaemonWarning::NoProxyHeader { container, why } => write!(
                 f,

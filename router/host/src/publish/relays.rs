@@ -101,6 +101,10 @@ impl PortLimit {
     pub(super) fn try_acquire(&self) -> Option<OwnedSemaphorePermit> {
         self.0.clone().try_acquire_owned().ok()
     }
+
+    pub(super) async fn acquire(&self) -> Option<OwnedSemaphorePermit> {
+        self.0.clone().acquire_owned().await.ok()
+    }
 }
 
 impl Relays {
@@ -175,7 +179,7 @@ impl Relays {
     /// Waits for a free slot. Must be called before a connection is accepted, so that further
     /// connections queue in the kernel.
     async fn slots(&self, limit: &PortLimit) -> Option<[OwnedSemaphorePermit; 2]> {
-        let port_slot = limit.0.clone().acquire_owned().await.ok()?;
+        let port_slot = limit.acquire().await?;
         let host_slot = self.slots.clone().acquire_owned().await.ok()?;
         Some([port_slot, host_slot])
     }

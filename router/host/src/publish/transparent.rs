@@ -12,16 +12,18 @@ use std::collections::BTreeMap;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr, TcpStream as StdTcpStream, UdpSocket as StdUdpSocket};
 use std::os::fd::AsRawFd;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use nix::sys::socket::{
     ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, setsockopt, sockopt,
 };
+use parking_lot::Mutex;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use tokio::io::Interest;
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tracing::debug;
 use weft_model::{AddressPlan, Proto};
 
@@ -33,6 +35,9 @@ use crate::system::host_addresses::socket_address;
 
 /// Idle time after which a UDP client is forgotten.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Idle time after which a new client of a full port can replace a client. A flood therefore
+/// can't end busy flows.
+const MIN_IDLE: Duration = Duration::from_secs(1);
 /// Limit for packets that wait for a client's own socket.
 const MAX_QUEUED: usize = 64;
 /// Largest UDP packet, in bytes.
@@ -166,8 +171,23 @@ struct Flow {
     local_ip: IpAddr,
 }
 
+struct FlowRelay {
+    queue: mpsc::Sender<Vec<u8>>,
+    last_packet: Arc<Mutex<Instant>>,
+    task: AbortHandle,
+}
+
+/// Ends the flow that has been idle longest. Returns `None` if all flows are busy.
+fn evict(known: &mut BTreeMap<Flow, FlowRelay>) -> Option<()> {
+    let open = known.iter().filter(|(_, relay)| !relay.queue.is_closed());
+    let times = open.map(|(flow, relay)| (*relay.last_packet.lock(), *flow));
+    let (_, flow) = times.min().filter(|(at, _)| at.elapsed() >= MIN_IDLE)?;
+    known.remove(&flow)?.task.abort();
+    Some(())
+}
+
 /// Relays UDP packets of a published port. Each client gets its own sockets from its second packet
-/// on. Packets of clients beyond the limit are dropped. Once the sender of `targets` is dropped,
+/// on. At the limit, a new client replaces an idle one. Once the sender of `targets` is dropped,
 /// it closes all sockets and returns.
 pub(super) async fn relay_datagrams(
     socket: Socket,
@@ -202,7 +222,7 @@ async fn carry(
 
     let socket = into_async(socket)?;
     let port = socket.local_addr()?.port();
-    let mut known: BTreeMap<Flow, mpsc::Sender<Vec<u8>>> = BTreeMap::new();
+    let mut known: BTreeMap<Flow, FlowRelay> = BTreeMap::new();
     let mut buffer = vec![0; MAX_DATAGRAM];
     let mut targets = changes.borrow_and_update().clone();
     loop {
@@ -230,30 +250,49 @@ async fn carry(
         };
 
         let datagram = buffer[..length].to_vec();
-        if let Some(client) = known.get(&flow).filter(|client| !client.is_closed()) {
+        if let Some(client) = known.get(&flow).filter(|client| !client.queue.is_closed()) {
             // Packets beyond the limit are dropped.
-            let _ = client.try_send(datagram);
+            let _ = client.queue.try_send(datagram);
             continue;
         }
 
-        let Some(slot) = limit.try_acquire() else {
+        let mut slot = limit.try_acquire();
+        if slot.is_none() && evict(&mut known).is_some() {
+            slot = limit.acquire().await;
+        }
+        let Some(slot) = slot else {
             continue;
         };
         if vacancy.report_program() {
             continue;
         }
-        known.retain(|_, client| !client.is_closed());
-        let (sender, queued) = mpsc::channel(MAX_QUEUED);
-        let _ = sender.try_send(datagram);
-        known.insert(flow, sender);
+        known.retain(|_, client| !client.queue.is_closed());
+        let (queue, queued) = mpsc::channel(MAX_QUEUED);
+        let _ = queue.try_send(datagram);
 
-        let clients = clients.clone();
-        tasks.spawn(async move {
-            if let Err(error) = relay_client(flow, port, target, clients, queued).await {
+        let last_packet = Arc::new(Mutex::new(Instant::now()));
+        let relaying = relay_client(
+            flow,
+            port,
+            target,
+            clients.clone(),
+            queued,
+            last_packet.clone(),
+        );
+        let task = tasks.spawn(async move {
+            if let Err(error) = relaying.await {
                 debug!(%error, client = %flow.client, "can't relay a client's packets");
             }
             drop(slot);
         });
+        known.insert(
+            flow,
+            FlowRelay {
+                queue,
+                last_packet,
+                task,
+            },
+        );
     }
 }
 
@@ -290,6 +329,7 @@ async fn relay_client(
     target: Target,
     clients: Clients,
     mut queued: mpsc::Receiver<Vec<u8>>,
+    last_packet: Arc<Mutex<Instant>>,
 ) -> io::Result<()> {
     let target = target.for_client(client.ip());
     let server = udp_socket(target)?;
@@ -321,6 +361,7 @@ async fn relay_client(
             length = server.recv(&mut down) => drop(outside.send(&down[..length?]).await?),
             () = tokio::time::sleep(IDLE_TIMEOUT) => return Ok(()),
         }
+        *last_packet.lock() = Instant::now();
     }
 }
 

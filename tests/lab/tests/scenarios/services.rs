@@ -535,6 +535,9 @@ fn a_published_udp_port_names_its_limit_of_clients() {
     let why: Value = serde_json::from_str(&why.stdout).unwrap();
     assert_eq!(why["fault"], "udp-clients-full", "{why}");
     let to = format!("{at}:8080");
+    s.lab.wait("a new client replaces an idle one", 10, || {
+        s.outside.tool(&["ask", "udp", &to, "--wait", "1"]).is_ok()
+    });
     s.hosts[1].weft(&["why", &from, &to]).ok();
 }
 
