@@ -364,7 +364,8 @@ impl KernelWarning {
             KernelWarning::Ipv6ClientsRelayed { chain, ports } => write!(
                 f,
                 "IPv6 clients of {ports} pass through the daemon, which is slower, because only \
-                 the kernel can apply a rule or a long list in chain {chain}"
+                 the kernel can apply a rule or a long list in chain {chain}; their connections \
+                 end when the daemon stops, or restarts under systemd"
             ),
             KernelWarning::BridgeRuleSkipped { chain, bridge } => write!(
                 f,
