@@ -83,7 +83,7 @@ impl<'a> Diagnosis<'a> {
         let mut is_opened = true;
         for table in self.tables {
             let mut openings = Openings::of(table, self.tables, self.devices);
-            if relaying.is_used() {
+            if relaying.expects_replies() {
                 openings.admit_relay(table, needs.ranges[1]);
             }
             // firewalld accepts published ports without weft's rules.

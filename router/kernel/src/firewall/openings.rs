@@ -31,7 +31,7 @@ pub(crate) enum Opening {
     Replies,
     /// Accepts all packets to `weft0`. weft's own table limits them to published ports and LANs.
     Incoming,
-    /// Accepts replies from `weft0` to the host itself, while the daemon relays IPv6 clients.
+    /// Accepts replies from `weft0` to the host itself, once the daemon has relayed IPv6 clients.
     RelayReplies,
 }
 

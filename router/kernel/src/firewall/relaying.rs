@@ -23,6 +23,8 @@ const EPHEMERAL_PORT: u16 = 49_152;
 pub(crate) struct Relaying {
     /// Ports without a hindrance are relayed. The spans don't overlap.
     ports: BTreeMap<Span, (Doubt, Option<Hindrance>)>,
+    /// Whether this daemon has relayed ports before, whose connections can still be open.
+    pub(crate) was_used: bool,
 }
 
 impl Relaying {
@@ -54,7 +56,10 @@ impl Relaying {
                 *shared = hindrance.or(*shared);
             }
         }
-        Self { ports }
+        Self {
+            ports,
+            was_used: false,
+        }
     }
 
     /// Keeps all ports from being relayed.
@@ -74,6 +79,10 @@ impl Relaying {
 
     pub(crate) fn is_used(&self) -> bool {
         self.relayed().next().is_some()
+    }
+
+    pub(crate) fn expects_replies(&self) -> bool {
+        self.was_used || self.is_used()
     }
 
     /// Whether weft must apply a verdict itself that can depend on a list that was not read.

@@ -156,7 +156,9 @@ impl HostFirewall {
     }
 
     fn choose_relayed_ports(&mut self, needs: &Needs, devices: &[Device]) {
+        let was_used = self.relaying.expects_replies();
         self.relaying = Relaying::of(&self.tables, needs, devices);
+        self.relaying.was_used = was_used;
         if self.legacy.unreadable().contains(&TableFamily::Ip6) {
             self.relaying.hinder(Hindrance::ForwardRule);
         }
@@ -178,7 +180,7 @@ impl HostFirewall {
         }
 
         let mut openings = Openings::of(table, &self.tables, &self.devices);
-        if self.relaying.is_used() {
+        if self.relaying.expects_replies() {
             openings.admit_relay(table, needs.ranges[1]);
         }
         openings

@@ -126,7 +126,13 @@ fn an_ipset_decides_and_connections_outlast_changes() {
     stage.serves_only_the_friend("tcp", 8080);
     wait_for_answers(lab, &connection);
 
-    h1.paste("ip6tables -P INPUT ACCEPT").ok();
+    // The policy still drops the replies of backends.
+    for proto in ["tcp", "udp"] {
+        h1.paste(&format!(
+            "ip6tables -I INPUT -p {proto} --dport 8080 -j ACCEPT"
+        ))
+        .ok();
+    }
     stage.relays("");
     assert!(stage.serves(&stage.stranger, "tcp", 8080));
     wait_for_answers(lab, &connection);
