@@ -20,6 +20,7 @@ use super::needs::{Device, Forwarded, Needs};
 use super::openings::unlinked_docker_user;
 use super::packet::OTHER_DEVICE;
 use super::ranges::{Ranges, aligned, bytes_of};
+use super::relaying::without_forward_bans;
 use super::table::{Hook, Table, bases, fates};
 
 /// The rules that weft's own table needs because of the host's firewall.
@@ -340,7 +341,7 @@ impl Protection {
         });
 
         Self {
-            input: input_entrances(tables, needs, devices, &relayed),
+            input: input_entrances(&without_forward_bans(tables), needs, devices, &relayed),
             relay,
             relayed,
             forward,

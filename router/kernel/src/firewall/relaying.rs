@@ -12,7 +12,7 @@ use super::possible::{Doubt, doubt};
 use super::published::{Forms, Named, admitted, to_socket};
 use super::ranges::Ranges;
 use super::table::{Hook, Table, bases, fates};
-use super::{Chains, Element, Expression, Packet};
+use super::{Chains, Element, Expression, MAX_LIST, Packet};
 use crate::warning::{Hindrance, KernelWarning};
 
 /// A port from which the kernel's default lets the daemon connect.
@@ -107,13 +107,17 @@ impl Relaying {
             needs,
             devices,
         };
-        self.is_hindered()
+        // A ban from forwarded traffic needs a copy only for clients that are then relayed.
+        let lacks_other_list = tables.iter().any(|table| table.rules.lacks_list());
+        let mut hindrances = self.ports.values().filter_map(|(_, hindrance)| *hindrance);
+        hindrances.any(|hindrance| lacks_other_list || hindrance == Hindrance::ForwardRule)
             || named
                 .groups(moved)
                 .iter()
                 .any(|(port, _)| !host.knows_forward_verdict(port))
     }
 
+    #[cfg(test)]
     pub(super) fn is_hindered(&self) -> bool {
         self.ports
             .values()
@@ -260,10 +264,17 @@ fn known_verdict(tables: &[Table], packet: &Packet) -> Option<Ranges> {
 
 /// Empties the lists of clients that are banned from all forwarded traffic, as by CrowdSec. The
 /// kernel drops these clients anyway, so their verdict for incoming traffic is irrelevant.
-fn without_forward_bans(tables: &[Table]) -> Cow<'_, [Table]> {
+pub(super) fn without_forward_bans(tables: &[Table]) -> Cow<'_, [Table]> {
     let mut found = Cow::Borrowed(tables);
     for (nth, table) in tables.iter().enumerate() {
-        let lists = table.rules.inexact.intersection(&table.rules.client_lists);
+        let rules = &table.rules;
+        let lists = rules.client_lists.iter().filter(|list| {
+            rules.inexact.contains(*list)
+                || rules
+                    .sets
+                    .get(*list)
+                    .is_some_and(|set| set.len() > MAX_LIST)
+        });
         for list in lists.filter(|list| is_forward_ban(table, list)) {
             assume(&mut found.to_mut()[nth].rules, list, Vec::new());
         }

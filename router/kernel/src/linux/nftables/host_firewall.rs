@@ -46,6 +46,8 @@ pub(crate) struct HostFirewall {
     read_at: Option<Instant>,
     legacy: IptablesLegacy,
     tables: Vec<Table>,
+    /// The tables without their long lists, while `tables` includes these.
+    short_tables: Option<Vec<Table>>,
     devices: Vec<Device>,
     needs: Needs,
     protection: Protection,
@@ -117,8 +119,11 @@ impl HostFirewall {
                 .eq(legacy);
         if !is_current {
             let tables = read_tables(legacy, Lists::Short)?;
-            has_changed |= tables != self.tables;
-            self.tables = tables;
+            if foreign != self.foreign || !self.can_keep_long_lists(&tables, needs) {
+                has_changed |= tables != self.tables;
+                self.tables = tables;
+                self.short_tables = None;
+            }
             self.foreign = foreign;
             self.read_at = Some(Instant::now());
         }
@@ -133,6 +138,7 @@ impl HostFirewall {
             if let Err(error) = self.decide(needs, &devices) {
                 // The next pass must not take the old results for those of these tables.
                 self.tables.clear();
+                self.short_tables = None;
                 self.read_at = None;
                 return Err(error);
             }
@@ -143,10 +149,23 @@ impl HostFirewall {
         Ok(())
     }
 
+    /// Whether the long lists are still needed, and can't have changed without a transaction.
+    fn can_keep_long_lists(&self, short: &[Table], needs: &Needs) -> bool {
+        let is_constant =
+            |table: &Table| table.rules.inexact.is_disjoint(&table.rules.client_lists);
+        let needs_lists =
+            |relaying: &Relaying| relaying.needs_long_lists(short, needs, &self.devices);
+        self.short_tables.as_deref() == Some(short)
+            && self.tables.iter().all(is_constant)
+            && (needs_lists(&self.relaying)
+                || needs_lists(&Relaying::of(short, needs, &self.devices)))
+    }
+
     fn decide(&mut self, needs: &Needs, devices: &[Device]) -> io::Result<()> {
         self.choose_relayed_ports(needs, devices);
         if self.relaying.needs_long_lists(&self.tables, needs, devices) {
-            self.tables = read_tables(self.legacy.tables(), Lists::All)?;
+            let full = read_tables(self.legacy.tables(), Lists::All)?;
+            self.short_tables = Some(std::mem::replace(&mut self.tables, full));
             self.choose_relayed_ports(needs, devices);
         }
 

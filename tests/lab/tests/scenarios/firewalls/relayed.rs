@@ -216,6 +216,15 @@ fn a_long_list_is_copied_only_for_a_port_that_needs_it() {
     let _servers = also_at(&media, h1, &[20500]);
     stage.serves_only_the_friend("udp", 20500);
     assert!(is_copied());
+
+    // The range can't be relayed, which must not affect the other ports.
+    let rules = block_list(&stage.stranger, 3000, &["input", "forward"]);
+    h1.netns().nft(&format!(
+        "{rules}\nadd rule inet mine at_input udp dport 20500 meta mark 7 drop"
+    ));
+    stage.relays("");
+    stage.serves_only_the_friend("udp", 20500);
+    assert!(!is_copied());
 }
 
 #[test]
