@@ -75,6 +75,7 @@ impl Balance {
             let backends = plan.services.get(front);
             found.extend(vips.map(|vip| Forwarded {
                 published: published.span(),
+                address: published.addr,
                 vip,
                 vip_port: front.port + nth,
                 target: backends.map_or(front.port, |backends| backends.target) + nth,

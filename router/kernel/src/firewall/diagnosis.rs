@@ -370,6 +370,7 @@ impl<'a> Diagnosis<'a> {
         let range = needs.ranges[0];
         let port = Forwarded {
             published: NODE_PORTS,
+            address: None,
             vip: range.addr(),
             vip_port: NODE_PORTS.first,
             target: NODE_PORTS.first,

@@ -35,6 +35,8 @@ impl Needs {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forwarded {
     pub published: Span,
+    /// The host's address, unless the port is published at all addresses.
+    pub address: Option<IpAddr>,
     /// Destination after the host's translation.
     pub vip: IpAddr,
     pub vip_port: u16,

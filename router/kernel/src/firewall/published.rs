@@ -330,19 +330,9 @@ impl Protection {
             &[]
         };
 
-        let mut groups = named.groups(needs.published_ipv6());
-        restrict(&mut groups, |proto| numbers(&relayed, proto));
-        let relay = entrances(devices, &[], |device, _| {
-            limits(&groups, |port| {
-                let Forms { seen, applied } = port.forms(device, needs);
-                let clients = admitted(tables, Hook::Forward, &seen);
-                clients.intersection(&admitted(tables, Hook::Forward, &applied))
-            })
-        });
-
         Self {
             input: input_entrances(&without_forward_bans(tables), needs, devices, &relayed),
-            relay,
+            relay: relay_entrances(tables, needs, devices, &relayed),
             relayed,
             forward,
             docker_user: docker_user_entrances(tables, needs, devices),
@@ -367,6 +357,41 @@ fn restrict(groups: &mut Vec<(Forwarded, Ranges)>, wanted: impl Fn(Proto) -> Ran
         *numbers = numbers.intersection(&wanted(port.published.proto));
     }
     groups.retain(|(_, numbers)| !numbers.is_empty());
+}
+
+fn relay_entrances(
+    tables: &[Table],
+    needs: &Needs,
+    devices: &[Device],
+    relayed: &BTreeSet<Span>,
+) -> Vec<Entrance> {
+    if relayed.is_empty() {
+        return Vec::new();
+    }
+
+    let named = Named::at(tables, Hook::Forward);
+    let at = |address: Option<IpAddr>| {
+        needs
+            .published_ipv6()
+            .filter(move |port| port.address == address)
+    };
+    let addresses = needs.published_ipv6().filter_map(|port| port.address);
+    let addresses: BTreeSet<_> = addresses.collect();
+    let addresses: Vec<_> = addresses.into_iter().map(|ip| vec![ip]).collect();
+    entrances(devices, &addresses, |device, address| {
+        // A port at one address takes precedence over the same port at all addresses.
+        let own = at(address).map(|port| port.published).collect();
+        let mut groups = named.groups(at(None));
+        restrict(&mut groups, |proto| numbers(&own, proto).complement());
+        groups.extend(named.groups(at(address)));
+        restrict(&mut groups, |proto| numbers(relayed, proto));
+
+        limits(&groups, |port| {
+            let Forms { seen, applied } = port.forms(device, needs);
+            let clients = admitted(tables, Hook::Forward, &seen);
+            clients.intersection(&admitted(tables, Hook::Forward, &applied))
+        })
+    })
 }
 
 fn input_entrances(

@@ -217,6 +217,7 @@ fn ports_are_matched_in_sets_ranges_and_maps() {
 fn publishing(vip: &str) -> Needs {
     let port = Forwarded {
         published: Span::new(Proto::Tcp, 8080, 1),
+        address: None,
         vip: vip.parse().unwrap(),
         vip_port: 8080,
         target: 80,
@@ -511,6 +512,24 @@ fn neither_advice_nor_replies_void_a_ban_through_a_shared_chain() {
     let report = format!("{report:?}");
     assert!(report.contains("-I FORWARD 2"), "{report}");
     assert!(!report.contains("mine"), "{report}");
+}
+
+#[test]
+fn a_forward_drop_limits_relayed_clients_only_at_its_port_s_address() {
+    let mut needs = publishing("fd00::1");
+    let address = "2001:db8::b".parse().ok();
+    let database = Forwarded {
+        address,
+        target: 5432,
+        ..needs.published[0].clone()
+    };
+    let relayed = [database.published].into();
+    needs.published.push(database);
+
+    let tables = [table6("FORWARD -p tcp --dport 5432 -j DROP")];
+    let found = Protection::of(&tables, &needs, &uplink(), relayed).relay;
+    assert_eq!(found.len(), 1);
+    assert_eq!((found[0].address, found[0].limits.len()), (address, 1));
 }
 
 #[test]
