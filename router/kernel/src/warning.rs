@@ -128,18 +128,22 @@ pub enum KernelWarning {
 #[serde(rename_all = "kebab-case")]
 pub enum Hindrance {
     NoListener,
+    BridgedUplink,
     ForwardRule,
     RelayDropped,
     Kernel,
+    ProbeFailed,
 }
 
 impl fmt::Display for Hindrance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::NoListener => "it binds no ranges, and no ports that podman may need",
+            Self::NoListener => "it binds no UDP ranges, and no ports that podman may need",
+            Self::BridgedUplink => "the uplink is a bridge, and it does not bind these ports",
             Self::ForwardRule => "they could then bypass a rule for forwarded traffic",
             Self::RelayDropped => "the firewall can drop its connections to the cluster",
             Self::Kernel => "the kernel lacks nft_socket or nft_tproxy",
+            Self::ProbeFailed => "its test of the kernel failed (see its log)",
         })
     }
 }

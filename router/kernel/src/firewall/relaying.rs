@@ -166,8 +166,10 @@ impl Host<'_> {
     }
 
     fn hindrance(&self, port: &Forwarded) -> Option<Hindrance> {
-        if !self.has_listener(port) {
+        if port.listener == RelaySocket::Missing {
             Some(Hindrance::NoListener)
+        } else if port.listener == RelaySocket::AtOtherPort && self.has_bridged_uplink() {
+            Some(Hindrance::BridgedUplink)
         } else if !self.knows_forward_verdict(port) {
             Some(Hindrance::ForwardRule)
         } else if self.may_drop_request(port) || self.drops_reply(port.published.proto) {
@@ -177,17 +179,11 @@ impl Host<'_> {
         }
     }
 
-    fn has_listener(&self, port: &Forwarded) -> bool {
-        // With `br_netfilter`, a packet from a bridge loses the socket that a rule has selected.
-        let has_bridged_uplink = self
-            .devices
+    /// With `br_netfilter`, a packet from a bridge loses the socket that a rule has selected.
+    fn has_bridged_uplink(&self) -> bool {
+        self.devices
             .iter()
-            .any(|one| one.is_uplink && one.is_bridge);
-        match port.listener {
-            RelaySocket::AtPort => true,
-            RelaySocket::AtOtherPort => !has_bridged_uplink,
-            RelaySocket::Missing => false,
-        }
+            .any(|one| one.is_uplink && one.is_bridge)
     }
 
     /// Relayed clients don't meet the rules for forwarded traffic, so weft must apply these.

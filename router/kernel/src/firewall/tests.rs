@@ -533,6 +533,17 @@ fn a_forward_drop_limits_relayed_clients_only_at_its_port_s_address() {
 }
 
 #[test]
+fn a_bridged_uplink_is_named_as_the_hindrance() {
+    let mut needs = publishing("fd00::1");
+    needs.published[0].listener = RelaySocket::AtOtherPort;
+    let mut devices = uplink();
+    devices[0].is_bridge = true;
+    let tables = [table6("INPUT --match-set bans src -j DROP")];
+    let notes = Relaying::of(&tables, &needs, &devices).notes();
+    assert!(notes[0].to_string().contains("is a bridge"), "{notes:?}");
+}
+
+#[test]
 fn closed_ipv6_is_a_warning_on_a_host_without_ipv4() {
     let warnings = |devices: &[Device]| {
         diagnose(table6("INPUT -j DROP"), &publishing("fd00::1"), devices, "").warnings

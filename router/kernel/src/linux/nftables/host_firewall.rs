@@ -9,7 +9,7 @@ use nix::sched::{CloneFlags, unshare};
 use weft_model::layout::NFT_TABLE;
 use weft_model::objects::HostPorts;
 
-use crate::error::{Doing, Result};
+use crate::error::{Doing, NftError, Result};
 use crate::firewall::advice::{BootFiles, IP6TABLES_FILES, IPTABLES_FILES, NFTABLES_FILES};
 use crate::firewall::diagnosis::{Diagnosis, FirewallReport};
 use crate::firewall::needs::{Device, Needs};
@@ -186,8 +186,8 @@ impl HostFirewall {
             match probe_relay() {
                 Ok(()) => self.can_relay = true,
                 Err(error) => {
-                    tracing::debug!(%error, "can't relay IPv6 clients");
-                    self.relaying.hinder(Hindrance::Kernel);
+                    tracing::info!(%error, "can't relay IPv6 clients");
+                    self.relaying.hinder(probe_hindrance(&error));
                 }
             }
         }
@@ -238,6 +238,17 @@ fn probe_relay() -> io::Result<()> {
         unshare(CloneFlags::CLONE_NEWNET)?;
         command::feed(RELAY_PROBE).map_err(io::Error::other)
     })
+}
+
+fn probe_hindrance(error: &io::Error) -> Hindrance {
+    let is_missing = |text: &str| text.contains("No such file") || text.contains("supported");
+    match error
+        .get_ref()
+        .and_then(|inner| inner.downcast_ref::<NftError>())
+    {
+        Some(NftError::Refused(text)) if is_missing(text) => Hindrance::Kernel,
+        _ => Hindrance::ProbeFailed,
+    }
 }
 
 fn reading() -> String {
@@ -350,4 +361,17 @@ fn docker_uses_nftables() -> bool {
     let text = fs::read("/etc/docker/daemon.json").unwrap_or_default();
     serde_json::from_slice::<serde_json::Value>(&text)
         .is_ok_and(|config| config["firewall-backend"] == "nftables")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missing_expression_is_blamed_on_the_kernel() {
+        let refused =
+            |text: &str| probe_hindrance(&io::Error::other(NftError::Refused(text.into())));
+        assert_eq!(refused("No such file or directory"), Hindrance::Kernel);
+        assert_eq!(refused("it crashed"), Hindrance::ProbeFailed);
+    }
 }
