@@ -17,7 +17,9 @@ use super::renumber::Renumbering;
 
 /// Added to a port that can't be published, for the override file: 22 becomes 2222.
 const OTHER_PORT: u16 = 2200;
-/// Keys of a service in which addresses of a subnet are replaced, besides the environment.
+/// Maps of a service in whose values addresses of a subnet are replaced.
+const MAPS_WITH_ADDRESSES: [&str; 2] = ["environment", "labels"];
+/// Keys of a service that are replaced as a whole if they have such an address.
 const WITH_ADDRESSES: [&str; 4] = ["command", "dns", "entrypoint", "extra_hosts"];
 
 /// Returns what this host must keep for the project, and the findings for these services and their
@@ -140,23 +142,28 @@ fn renumber(name: &str, service: &Service, renumberings: &[Renumbering], finding
         (new != *value).then_some(new)
     };
 
-    for key in WITH_ADDRESSES {
-        if let Some(value) = service.rest.get(key).and_then(changed) {
-            findings.replace(&["services", name, key], value);
+    for (key, old) in service.source.as_object().into_iter().flatten() {
+        let Some(new) = changed(old) else {
+            continue;
+        };
+        match key.as_str() {
+            // The network's own findings have the fixed addresses.
+            "networks" => {}
+            "healthcheck" => findings.replace(&["services", name, key, "test"], &new["test"]),
+            key if WITH_ADDRESSES.contains(&key) => findings.replace(&["services", name, key], new),
+            key if MAPS_WITH_ADDRESSES.contains(&key) => {
+                let entries = new.as_object().into_iter().flatten();
+                for (entry, value) in entries.filter(|(entry, value)| old[*entry] != **value) {
+                    findings.set(&["services", name, key, entry], value);
+                }
+            }
+            key => {
+                findings.problems.insert(format!(
+                    "{key} of service {name} has an address of the old subnet, which the override \
+                     does not change"
+                ));
+            }
         }
-    }
-    let environment = service.rest.get("environment").and_then(Value::as_object);
-    for (variable, value) in environment.into_iter().flatten() {
-        if let Some(value) = changed(value) {
-            findings.set(&["services", name, "environment", variable], value);
-        }
-    }
-    if let Some(test) = service
-        .rest
-        .get("healthcheck")
-        .and_then(|check| changed(&check["test"]))
-    {
-        findings.replace(&["services", name, "healthcheck", "test"], test);
     }
 }
 

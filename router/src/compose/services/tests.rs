@@ -57,6 +57,26 @@ services:
 }
 
 #[test]
+fn old_subnet_stays_in_no_key_in_silence() {
+    let web = json!({
+        "labels": {"proxy.allow": "172.22.1.0/24", "tier": "front"},
+        "logging": {"options": {"syslog-address": "udp://172.22.1.9"}},
+    });
+    let (_, findings) = examined(&engine(), with_subnet("172.22.1.0/24"), web);
+    let file = findings.override_file();
+    assert!(
+        file.ends_with("labels:\n      proxy.allow: \"10.33.0.0/24\"\n"),
+        "{file}"
+    );
+    assert!(
+        findings
+            .problems
+            .iter()
+            .any(|text| text.starts_with("logging of service web"))
+    );
+}
+
+#[test]
 fn subnet_needs_a_free_block_or_the_network_s_own() {
     let mut engine = engine();
     let works = |engine: &EngineState, subnet| {
