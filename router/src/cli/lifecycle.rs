@@ -539,6 +539,7 @@ pub(super) fn reset(environment: &Environment, args: &DownArgs) -> anyhow::Resul
     let state_dir = environment.state_dir(&args.state)?;
     let run_dir = environment.run_dir()?;
     let client = Client::new(&run_dir);
+    note_projects(&client);
     confirm_disconnect(&client, "permanently", args.yes)?;
 
     leave_cluster(&client)?;
@@ -550,6 +551,18 @@ pub(super) fn reset(environment: &Environment, args: &DownArgs) -> anyhow::Resul
         .with_context(|| format!("can't delete the state in {}", state_dir.display()))?;
     show::line("this host's membership and state are deleted");
     Ok(())
+}
+
+/// Says how Compose projects keep a network, while the daemon can still move them.
+fn note_projects(client: &Client) {
+    let projects: Vec<String> = client.get("/v1/compose/projects").unwrap_or_default();
+    if !projects.is_empty() {
+        eprintln!(
+            "weft: note: these Compose projects are on weft: {}. To keep one working on bridges, \
+             run before the reset: weft compose release. In another cluster: weft compose up -d",
+            projects.join(", ")
+        );
+    }
 }
 
 /// Removes this node from the cluster. If that fails, this host is reset all the same, and the node

@@ -161,6 +161,7 @@ fn router(daemon: Arc<Daemon>) -> Router {
         .route("/v1/ports/exposure", post(exposure))
         .route("/v1/ports/release", post(release_port))
         .route("/v1/compose/engine", get(compose_engine))
+        .route("/v1/compose/projects", get(compose_projects))
         .route("/v1/compose/projects/{name}", get(compose_project))
         .route("/v1/compose/plan", post(compose_plan))
         .route("/v1/compose/claim", post(compose_claim))
@@ -442,6 +443,10 @@ async fn release_port(daemon: Shared, Body(request): Body<ReleaseRequest>) -> An
 
 async fn compose_engine(daemon: Shared) -> Answer {
     json(daemon.docker_driver().engine_state().await?)
+}
+
+async fn compose_projects(daemon: Shared) -> Answer {
+    json(daemon.docker_driver().held_projects())
 }
 
 async fn compose_project(daemon: Shared, UrlPath(name): UrlPath<String>) -> Answer {

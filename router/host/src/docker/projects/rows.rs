@@ -17,6 +17,11 @@ use crate::error::ApiError;
 use crate::members::plain;
 
 impl Driver {
+    /// Returns the projects whose networks this host keeps on weft.
+    pub fn held_projects(&self) -> Vec<String> {
+        self.state.projects().held().keys().cloned().collect()
+    }
+
     pub fn project_state(&self, project: &str) -> Result<ProjectState, ApiError> {
         let view = self.core.current_view()?;
         let is_held = self.state.projects().held().contains_key(project);
