@@ -129,7 +129,7 @@ impl Driver {
                 )
             });
         }
-        self.report_ignored(&inspected, ignored);
+        self.update_warning(&inspected, ignored);
 
         // The container may have joined other networks.
         if let Some(netns) = attached {
@@ -238,7 +238,14 @@ impl Driver {
 
         let is_ours = |name: &str, id: &str| self.state.networks().is_on_weft(name, id);
         let mut container = inspected.private(is_ours);
-        let summary = summarize(&inspected, data, is_ours);
+        let mut summary = summarize(&inspected, data, is_ours);
+        let mut joined = inspected.network_settings.networks.iter().flatten();
+        summary.lacks_endpoint = summary.state.is_running()
+            && joined.any(|(name, joined)| {
+                is_ours(name, &joined.network)
+                    && !joined.endpoint.is_empty()
+                    && self.endpoint_of(&joined.endpoint).is_none()
+            });
         let (scope, batch) = self.state.settle_scope(&summary);
         if !batch.is_empty() {
             self.disk.write(None, batch);
@@ -299,21 +306,32 @@ impl Driver {
             .any(|joined| self.endpoint_of(&joined.endpoint).is_some())
     }
 
-    /// Sets or ends the warning for a label and the reason why the driver could not apply it.
-    fn report_ignored(&self, inspected: &Inspected, ignored: Option<(&str, String)>) {
-        if inspected.state.running
-            && let Some((label, why)) = ignored
-            && let Ok(container) = Label::near(inspected.name.trim_start_matches('/'))
-        {
-            let warning = StackWarning::LabelIgnored {
+    /// Sets or ends a container's warning. `ignored` is a label, and the reason why the driver
+    /// could not apply it.
+    fn update_warning(&self, inspected: &Inspected, ignored: Option<(&str, String)>) {
+        let name = Label::near(inspected.name.trim_start_matches('/')).ok();
+        let disconnected = self.private.summary_of(&inspected.id).filter(|c| {
+            let has_no_network = c.has_left_its_network() && c.networks.is_empty();
+            c.lacks_endpoint || (has_no_network && c.project().is_some())
+        });
+
+        let warning = match (
+            name.filter(|_| inspected.state.running),
+            disconnected,
+            ignored,
+        ) {
+            (Some(_), Some(summary), _) => Some(StackWarning::ContainerDisconnected {
+                container: plain(summary.details.name.clone()),
+                project: summary.project().map(|name| plain(format!("{name:.100}"))),
+            }),
+            (Some(container), None, Some((label, why))) => Some(StackWarning::LabelIgnored {
                 container,
                 label: plain(format!("{label:.100}")),
                 why: plain(why),
-            };
-            self.state.set_ignored(&inspected.id, Some(warning));
-        } else {
-            self.state.set_ignored(&inspected.id, None);
-        }
+            }),
+            _ => None,
+        };
+        self.state.set_warning(&inspected.id, warning);
     }
 
     /// Inspects all containers. Stopped ones have names in private networks, too.

@@ -36,7 +36,7 @@ pub struct DockerState {
     scopes: Mutex<Scopes>,
     endpoints: Mutex<Endpoints>,
     /// Warnings by the id of a running container.
-    ignored: Mutex<BTreeMap<String, StackWarning>>,
+    container_warnings: Mutex<BTreeMap<String, StackWarning>>,
     info: Mutex<Option<Info>>,
     /// The engine that has the cluster's networks, while it runs. Locked while these are created
     /// and removed.
@@ -109,17 +109,17 @@ impl DockerState {
         *self.info.lock() = Some(info);
     }
 
-    /// Sets or ends the warning about a label of a container.
-    pub(super) fn set_ignored(&self, container: &str, warning: Option<StackWarning>) {
-        let mut ignored = self.ignored.lock();
+    /// Sets or ends the warning about a container.
+    pub(super) fn set_warning(&self, container: &str, warning: Option<StackWarning>) {
+        let mut warnings = self.container_warnings.lock();
         match warning {
-            Some(warning) => ignored.insert(container.to_owned(), warning),
-            None => ignored.remove(container),
+            Some(warning) => warnings.insert(container.to_owned(), warning),
+            None => warnings.remove(container),
         };
     }
 
-    pub(super) fn clear_ignored(&self) {
-        self.ignored.lock().clear();
+    pub(super) fn clear_warnings(&self) {
+        self.container_warnings.lock().clear();
     }
 
     /// Whether the engine's network with this id is that of a held project.
@@ -179,7 +179,7 @@ impl DockerState {
 
         let networks = self.networks();
         let scopes = self.scopes();
-        let ignored = self.ignored.lock();
+        let warnings = self.container_warnings.lock();
         let of_networks =
             networks
                 .warnings()
@@ -188,9 +188,9 @@ impl DockerState {
                     network: network.clone(),
                     why: why.clone(),
                 });
-        let ignored = ignored.iter().filter(|(id, _)| !attached.contains(*id));
-        let ignored = ignored.map(|(_, warning)| warning);
-        let of_containers = ignored.chain(scopes.warnings()).cloned();
+        let warnings = warnings.iter().filter(|(id, _)| !attached.contains(*id));
+        let warnings = warnings.map(|(_, warning)| warning);
+        let of_containers = warnings.chain(scopes.warnings()).cloned();
         of_networks
             .chain(of_containers.map(DaemonWarning::Stack))
             .collect()

@@ -48,6 +48,7 @@ pub(super) fn summarize(
     Summary {
         details,
         state: state(container),
+        exit_code: container.state.exit_code,
         started: container.state.started_at.clone(),
         network_mode: host_config.network_mode.clone(),
         networks: networks.collect(),
@@ -59,6 +60,7 @@ pub(super) fn summarize(
         sockets: sockets.cloned().collect(),
         is_temporary: host_config.auto_remove,
         is_restarting: container.state.status == "restarting",
+        lacks_endpoint: false,
     }
 }
 

@@ -95,7 +95,7 @@ async fn watch_engines(driver: &Arc<Driver>) {
             *driver.state.engine.lock().await = Some(engine.clone());
             let ended = watch_events(driver, &engine).await;
             *driver.state.engine.lock().await = None;
-            driver.state.clear_ignored();
+            driver.state.clear_warnings();
             debug!(?ended, "disconnected from Docker");
         }
 
@@ -183,11 +183,11 @@ fn handle_event(
     let container = event.container().to_owned();
     match event.action.as_str() {
         "die" => {
-            driver.state.set_ignored(&container, None);
+            driver.state.set_warning(&container, None);
             driver.private.stopped(&container);
         }
         "destroy" => {
-            driver.state.set_ignored(&container, None);
+            driver.state.set_warning(&container, None);
             driver.private.remove(&container);
             driver.forget_scopes(|removed| removed == container);
             tokio::spawn(async move { driver.free_kept(|removed| removed == container).await });

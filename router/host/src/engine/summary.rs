@@ -20,6 +20,8 @@ pub(crate) const SHORT_ID: usize = 12;
 pub(crate) struct Summary {
     pub(crate) details: Details,
     pub(crate) state: ServiceState,
+    /// Also set if a start has failed, although the state stays [`ServiceState::Created`].
+    pub(crate) exit_code: i32,
     /// Time of the last start, as the engine writes it.
     pub(crate) started: String,
     /// Name of the first network, `host`, or `container:ID`.
@@ -40,6 +42,8 @@ pub(crate) struct Summary {
     pub(crate) is_temporary: bool,
     /// It has exited, and the engine will start it again.
     pub(crate) is_restarting: bool,
+    /// It runs in one of weft's networks, but weft has no endpoint for it, as after `weft reset`.
+    pub(crate) lacks_endpoint: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,6 +120,24 @@ impl Summary {
         wanted.is_some_and(|hash| self.label(CONFIG_HASH_LABEL) != Some(hash))
     }
 
+    pub(crate) fn has_ever_started(&self) -> bool {
+        // The engine writes Go's zero time.
+        !self.started.starts_with("0001-")
+    }
+
+    /// Whether the engine has disconnected it from the network that it was created in, as it does
+    /// when weft is uninstalled.
+    pub(crate) fn has_left_its_network(&self) -> bool {
+        let mode = self.network_mode.as_str();
+        let is_network =
+            self.parent().is_none() && !["", "default", "host", "none"].contains(&mode);
+        let mut joined = self.networks.iter();
+        // Before the first start, the engine does not list the ids of networks.
+        is_network
+            && self.has_ever_started()
+            && joined.all(|(name, network)| name != mode && network.network_id != mode)
+    }
+
     pub(crate) fn is_replicated(&self) -> bool {
         self.label(REPLICATED_LABEL) == Some("true")
     }
@@ -187,6 +209,7 @@ impl Summary {
                 ..Details::default()
             },
             state,
+            exit_code: 0,
             started: "noon".to_owned(),
             network_mode: "weft".to_owned(),
             networks: [("weft".to_owned(), member)].into(),
@@ -197,6 +220,7 @@ impl Summary {
             sockets: Vec::new(),
             is_temporary: false,
             is_restarting: false,
+            lacks_endpoint: false,
         }
     }
 }

@@ -9,6 +9,7 @@ const ERRORS: &[&str] = &[
     "clone-of-this-node",
     "clone-writes",
     "configuration-invalid",
+    "container-disconnected",
     "cut-off",
     "disk-refuses",
     "disk-stalled",
@@ -49,6 +50,7 @@ const ERRORS: &[&str] = &[
 ];
 const NOTES: &[&str] = &[
     "bridge-rule-skipped",
+    "copy-stopped",
     "input-rule-skipped",
     "name-spans-projects",
     "ipv6-clients-relayed",

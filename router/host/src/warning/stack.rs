@@ -16,6 +16,12 @@ pub enum StackWarning {
         label: String,
         why: String,
     },
+    /// A container of Docker runs, but has lost its network.
+    ContainerDisconnected {
+        container: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        project: Option<String>,
+    },
     /// The socket of `--docker-api` lacks the containers of a host.
     ListIncomplete { node: NodeName, why: String },
     /// The socket of `--docker-api` serves no list.
@@ -116,6 +122,13 @@ impl Display for StackWarning {
                 label,
                 why,
             } => write!(f, "{label} of container {container} has no effect: {why}"),
+            Self::ContainerDisconnected { container, project } => {
+                write!(f, "container {container} runs, but has lost its network; ")?;
+                match project {
+                    Some(project) => write!(f, "in project {project}, run: weft compose up -d"),
+                    None => write!(f, "to connect it: docker restart {container}"),
+                }
+            }
             Self::ListIncomplete { node, why } => write!(
                 f,
                 "the socket of --docker-api lacks containers of {node}: {why}"
