@@ -7,12 +7,12 @@
 //! | `networks.rs`, `services.rs` | decides what the project needs, and what can't span hosts |
 //! | `keys.rs` | keys of the file that have no effect |
 //! | `findings.rs`, `renumber.rs`, `override_file.rs` | the report, with an override file that would work |
-//! | `plan.rs`, `constraints.rs`, `definitions.rs` | which services start here, and what the user must know |
+//! | `plan.rs`, `constraints.rs`, `definitions.rs`, `storage.rs` | which services start here, and what the user must know |
 //! | `claim.rs` | agrees on the plan with the other hosts |
 //! | `dependencies.rs`, `waiting.rs`, `rows.rs` | waits for services on other hosts |
 //! | `elsewhere.rs` | notes on containers that a command does not reach |
 //! | `exposure.rs` | notes on ports that open on public hosts |
-//! | `start.rs`, `resume.rs`, `vacate.rs`, `release.rs`, `list.rs` | the commands |
+//! | `start.rs`, `orphans.rs`, `resume.rs`, `vacate.rs`, `release.rs`, `list.rs` | the commands |
 
 mod arguments;
 mod claim;
@@ -26,6 +26,7 @@ mod keys;
 mod list;
 mod model;
 mod networks;
+mod orphans;
 mod override_file;
 mod plan;
 mod program;
@@ -35,6 +36,7 @@ mod resume;
 mod rows;
 mod services;
 mod start;
+mod storage;
 mod vacate;
 mod waiting;
 
@@ -46,8 +48,10 @@ use clap::Args;
 use weft_host::config::typed::{self, TimeError};
 
 use crate::client::Client;
-use arguments::{Arguments, Verb};
+use crate::remote::DEFERRED_STATUS;
+use arguments::{Arguments, StartKind, Verb};
 use program::Compose;
+use waiting::Deferred;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -84,12 +88,34 @@ pub(crate) struct ComposeArgs {
     words: Vec<OsString>,
 }
 
+impl ComposeArgs {
+    /// Whether the command waits for other hosts, can be repeated, and never ends with the status
+    /// of a container.
+    pub(crate) fn can_defer(&self) -> bool {
+        let arguments = Arguments::read(&self.words);
+        match arguments.verb() {
+            Verb::Start(StartKind::Up) => arguments.has(&["-d", "--detach", "--wait"]),
+            verb => verb == Verb::Resume,
+        }
+    }
+}
+
 fn parse_timeout(text: &str) -> Result<Duration, TimeError> {
     typed::time(text, "30s or 10m")
 }
 
 /// Returns only if Compose is not to run, or can't.
 pub(crate) fn run(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCode> {
+    match run_verb(args, client) {
+        Err(error) if error.is::<Deferred>() => {
+            eprintln!("weft: {error}");
+            Ok(DEFERRED_STATUS.into())
+        }
+        result => result,
+    }
+}
+
+fn run_verb(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCode> {
     let arguments = Arguments::read(&args.words);
     arguments.check_global_flags()?;
     let compose = Compose::find(&arguments)?;

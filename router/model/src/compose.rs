@@ -20,6 +20,9 @@ pub const HOST_BINDING_OPTION: &str = "com.docker.network.bridge.host_binding_ip
 /// The services that each service of a file depends on.
 pub type Dependencies = BTreeMap<String, BTreeSet<String>>;
 
+/// The services with `mode: global`, each with Docker's names of its volumes on file servers.
+pub type GlobalServices = BTreeMap<String, BTreeSet<String>>;
+
 /// A project whose networks a host keeps on weft. The host stores this as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -99,6 +102,11 @@ pub struct ClaimRequest {
     pub project: String,
     pub claims: BTreeMap<String, Claim>,
     pub file: Vec<ServiceDefinition>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub global: GlobalServices,
+    /// The former names of this host's renamed services, by their new names.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub renamed: BTreeMap<String, String>,
     /// The claims end with this process, unless their containers exist by then.
     pub pid: u32,
 }
@@ -192,6 +200,9 @@ pub struct EngineState {
     /// Names of the engine's volumes.
     #[serde(default)]
     pub volumes: BTreeSet<String>,
+    /// Containers that Docker has disconnected from their first network, by name.
+    #[serde(default)]
+    pub disconnected: BTreeMap<String, ContainerOwner>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -206,11 +217,13 @@ pub struct DockerNetwork {
     pub containers: BTreeMap<String, ContainerOwner>,
 }
 
-/// Both are `None` for a container that Compose has not created.
+/// Project and service are `None` for a container that Compose has not created.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerOwner {
     pub project: Option<String>,
     pub service: Option<String>,
+    #[serde(default)]
+    pub is_stopped: bool,
 }
 
 /// Answer to a [`HoldRequest`].
@@ -218,6 +231,9 @@ pub struct ContainerOwner {
 pub struct Moved {
     /// Containers that did not start again in their new networks, each with the reason.
     pub failed: BTreeMap<String, String>,
+    /// Containers that were restarted because they had lost their interfaces.
+    #[serde(default)]
+    pub repaired: Vec<String>,
 }
 
 /// A project as this host knows it.

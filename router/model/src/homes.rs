@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::objects::{
-    CopyRole, CopyState, HostPrefix, Liveness, Member, SERVICE_TAG_LABEL, ServiceCopy,
+    CopyRole, CopyState, CopyTraits, HostPrefix, Liveness, Member, SERVICE_TAG_LABEL, ServiceCopy,
     ServiceDefinition, ServiceState, UsedGroup, service_tag,
 };
 use crate::view::View;
@@ -50,6 +50,9 @@ pub struct HostCopy {
     /// The host answers, so `copy` is up to date.
     pub is_alive: bool,
     pub copy: ServiceCopy,
+    /// Empty for a host before 0.7.0.
+    #[serde(default)]
+    pub traits: CopyTraits,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,6 +87,16 @@ impl ServiceCopy {
         self.state == CopyState::Removed && !self.has_data
     }
 
+    /// Whether it has containers or data, and is not just planned.
+    pub fn exists(&self) -> bool {
+        self.state != CopyState::Planned && !self.is_vacant()
+    }
+
+    /// Whether it has stopped or removed containers.
+    pub fn is_stopped(&self) -> bool {
+        matches!(self.state, CopyState::Stopped | CopyState::Removed)
+    }
+
     /// Whether it is a home even if the service has data.
     pub fn is_primary(&self) -> bool {
         matches!(self.role, CopyRole::First | CopyRole::Requested)
@@ -98,6 +111,7 @@ impl HostCopy {
             local: member.id == view.me,
             is_alive: member.liveness == Liveness::Alive,
             copy,
+            traits: CopyTraits::default(),
         }
     }
 
@@ -105,11 +119,12 @@ impl HostCopy {
         self.is_alive && self.copy.state.is_active()
     }
 
-    /// Whether clients use this home together with `stopped`, whose data thus becomes stale.
-    /// Inherited copies are exempt among each other, because they have worked that way so far.
-    pub fn outdates(&self, stopped: &ServiceCopy) -> bool {
-        let is_running = self.is_alive && self.copy.state == CopyState::Running;
-        is_running && self.copy.group == stopped.group && self.copy.rank.max(stopped.rank) > 0
+    pub fn has_own_data(&self) -> bool {
+        self.copy.has_data && !self.traits.is_shared
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.is_alive && self.copy.state == CopyState::Running
     }
 }
 
@@ -120,6 +135,39 @@ impl Copies {
 
     pub fn primaries(&self) -> impl Iterator<Item = &HostCopy> + Clone {
         self.all.iter().filter(|one| one.copy.is_primary())
+    }
+
+    pub fn other_primaries(&self) -> impl Iterator<Item = &HostCopy> + Clone {
+        self.primaries().filter(|one| !one.local)
+    }
+
+    /// Returns a copy that clients keep if a user asks for a new one on this host. Without such a
+    /// copy, the new one replaces the others.
+    pub fn kept_by_request(&self) -> Option<&HostCopy> {
+        let used = self.uses.iter().find(|one| one.local);
+        let others = self.other_primaries();
+        let in_use = others.filter(|one| used.is_none_or(|own| own.used.group == one.copy.group));
+
+        // Commands that name a new service on several hosts at once ask for all of these copies.
+        let is_new = in_use.clone().all(|one| !one.copy.exists());
+        let is_coming = |one: &HostCopy| one.is_alive && one.copy.state == CopyState::Planned;
+        let working = in_use.filter(|one| one.is_active() || (is_new && is_coming(one)));
+        working.max_by_key(|one| (one.copy.rank, one.copy.group))
+    }
+
+    /// Whether a home has data of its own, and clients use another host's while it is stopped.
+    pub fn has_stand_in(&self, home: &HostCopy) -> bool {
+        let mut others = self.primaries().filter(|one| one.host != home.host);
+        home.copy.is_primary()
+            && home.has_own_data()
+            && others.any(|one| one.copy.group == home.copy.group && one.is_running())
+    }
+
+    /// Returns the stopped homes that get clients again, although their data misses what clients
+    /// write now.
+    pub fn paused(&self) -> impl Iterator<Item = &HostCopy> {
+        self.primaries()
+            .filter(|one| one.copy.is_stopped() && self.has_stand_in(one))
     }
 
     pub fn has_data(&self) -> bool {
@@ -151,18 +199,19 @@ impl Copies {
     /// a copy becomes the home if the service gets data, because clients have no other.
     pub fn is_last_in_use(&self, own: &ServiceCopy) -> bool {
         let has_containers = !matches!(own.state, CopyState::Planned | CopyState::Removed);
-        let mut others = self.primaries().filter(|one| !one.local);
+        let mut others = self.other_primaries();
         has_containers && !own.has_data && !self.is_lost() && others.all(|one| one.copy.is_vacant())
     }
 
     /// Returns the group that this host's clients use. Of several groups, they use none until this
     /// host has announced its choice.
     pub fn used_group(&self) -> Option<u32> {
-        if let Some(own) = self.primaries().find(|one| one.local) {
-            return Some(own.copy.group);
-        }
-        if let Some(own) = self.uses.iter().find(|one| one.local) {
-            return Some(own.used.group);
+        let own = self.primaries().find(|one| one.local).map(|one| one.copy);
+        match (own, self.uses.iter().find(|one| one.local)) {
+            (Some(own), _) if own.state != CopyState::Planned => return Some(own.group),
+            (_, Some(own)) => return Some(own.used.group),
+            (Some(planned), None) => return Some(planned.group),
+            (None, None) => {}
         }
 
         let existing = self
@@ -224,6 +273,17 @@ impl View {
                     used,
                     is_lost: !prefixes.contains(&used.host),
                 }));
+            }
+        }
+
+        for (node, part) in &self.files {
+            for (service, traits) in &part.traits {
+                if let Some(services) = projects.get_mut(part.project.as_str())
+                    && let Some(copies) = services.get_mut(service)
+                    && let Some(one) = copies.all.iter_mut().find(|one| one.host == node.into())
+                {
+                    one.traits.clone_from(traits);
+                }
             }
         }
 

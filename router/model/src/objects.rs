@@ -236,7 +236,7 @@ impl Object {
             Object::TokenUses(v) => versioned(kind, v),
             Object::ProjectPart(v) => versioned(kind, v),
             Object::ProjectHomes(v) => versioned(kind, v),
-            Object::ProjectFile(v) => versioned(kind, v),
+            Object::ProjectFile(v) => [versioned(kind, v), v.tail()].concat(),
             Object::PortReservation(v) => versioned(kind, v),
             Object::ClosedPorts(v) => versioned(kind, v),
             Object::NoiseKey(v) => versioned(kind, v),
@@ -288,7 +288,9 @@ impl Object {
             Kind::TOKEN_USES => Object::TokenUses(read(kind, value)?),
             Kind::PROJECT_PART => Object::ProjectPart(read(kind, value)?),
             Kind::PROJECT_HOMES => Object::ProjectHomes(read(kind, value)?),
-            Kind::PROJECT_FILE => Object::ProjectFile(read(kind, value)?),
+            Kind::PROJECT_FILE => {
+                Object::ProjectFile(ProjectFile::decode(value.strip_prefix(&[kind.version()])?)?)
+            }
             Kind::PORT_RESERVATION => Object::PortReservation(read(kind, value)?),
             Kind::CLOSED_PORTS => Object::ClosedPorts(read(kind, value)?),
             Kind::NOISE_KEY => Object::NoiseKey(read(kind, value)?),

@@ -49,6 +49,7 @@ pub(crate) fn execute(cli: Cli, mut words: Vec<OsString>) -> anyhow::Result<Exit
         words,
         input,
         json,
+        can_defer: matches!(&cli.command, Command::Compose(args) if args.can_defer()),
     };
 
     // Without a terminal, the host takes the user for a program and does not ask.

@@ -285,6 +285,12 @@ impl Arguments {
         words.collect()
     }
 
+    /// Whether the command is `down -v`. `rm -v` deletes only anonymous volumes.
+    pub(super) fn deletes_volumes(&self) -> bool {
+        self.command.first().is_some_and(|verb| verb == "down")
+            && self.has(&["-v", "--volumes", "--volume"])
+    }
+
     pub(super) fn is_dry_run(&self) -> bool {
         self.has(&["--dry-run"]) || self.global_flags.has(&["--dry-run"])
     }

@@ -132,13 +132,27 @@ impl<'a> Claimant<'a> {
             project: self.model.name.clone(),
             claims: plan.claims.clone(),
             file: plan.file.clone(),
+            global: plan.global.clone(),
+            renamed: plan.renamed(),
             pid: std::process::id(),
         };
         request.claims.retain(|name, _| self.is_created(name));
 
-        let claimed: Claimed =
+        let post = |request: &ClaimRequest| {
             self.client
-                .post_for(CLAIM_TIMEOUT, "/v1/compose/claim", &request)?;
+                .post_for(CLAIM_TIMEOUT, "/v1/compose/claim", request)
+        };
+        let claimed: Claimed = match post(&request) {
+            Err(error) if error.is_unknown_field() => {
+                eprintln!(
+                    "weft: note: this host's daemon is older than 0.7.0, so global services with \
+                     data get no clients here; to replace it: weft restart"
+                );
+                request.global.clear();
+                post(&request)?
+            }
+            answer => answer?,
+        };
         if let Some(why) = claimed.unconfirmed {
             eprintln!("weft: note: other hosts don't know of this start yet: {why}");
         }

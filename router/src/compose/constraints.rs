@@ -57,6 +57,11 @@ pub(super) fn is_global(service: &Service) -> bool {
     service.source["deploy"]["mode"] == "global"
 }
 
+/// Whether the file asks for one container in the whole cluster.
+pub(super) fn is_single(service: &Service) -> bool {
+    service.source["deploy"]["replicas"] == 1
+}
+
 /// Returns the hosts that the file permits for a service; `None` without a constraint. A service
 /// must also meet the constraints of those that share its namespaces or volumes.
 pub(super) fn allowed_hosts(

@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use weft_host::members::plain;
+use weft_host::warning::project::paused_text;
 use weft_model::compose::ProjectState;
 use weft_model::objects::ServiceState;
 
 use super::arguments::Arguments;
 use super::list::{project_name, project_path};
-use super::model::Model;
+use super::model::{Condition, Model, Port};
 use super::program::{Compose, is_pipe};
 use super::rows::{local_row, rows_of};
 use crate::client::Client;
@@ -35,6 +37,7 @@ pub(super) fn report(arguments: &Arguments, compose: &Compose, client: &Client) 
     };
 
     let mut notes = unaffected(arguments, &state);
+    notes.extend(of_second_copies(arguments, &state));
     for name in &arguments.operands {
         if local_row(&state, name).is_some_and(|row| row.spare) {
             notes.push(format!(
@@ -58,6 +61,26 @@ pub(super) fn report(arguments: &Arguments, compose: &Compose, client: &Client) 
         eprintln!("weft: note: {note}");
     }
     Some(project)
+}
+
+/// Says what a command that stops containers means for copies that have served beside another one.
+fn of_second_copies(arguments: &Arguments, state: &ProjectState) -> Vec<String> {
+    let named = &arguments.operands;
+    let is_pause = match arguments.command[0].to_str() {
+        Some("stop" | "kill") => true,
+        // The other forms end homes.
+        Some("down" | "rm") => named.is_empty() && !arguments.deletes_volumes(),
+        _ => false,
+    };
+
+    let services = state.homes.iter().flat_map(|homes| &homes.copies);
+    let stopped =
+        services.filter(|(name, _)| is_pause && (named.is_empty() || named.contains(name)));
+    let notes = stopped.filter_map(|(name, copies)| {
+        let own = copies.own().filter(|own| copies.has_stand_in(own))?;
+        Some(paused_text(&plain(name.clone()), own.node.as_str()))
+    });
+    notes.collect()
 }
 
 fn is_here(state: &ProjectState, service: &str) -> bool {
@@ -126,4 +149,43 @@ pub(super) fn missed_restarts(
         }
     }
     notes
+}
+
+/// Returns a warning for each dependency on another host that one of these services may expect on
+/// its own host, because either of them is in the host's network.
+pub(super) fn unreachable_dependencies(
+    model: &Model,
+    state: &ProjectState,
+    here: &[&String],
+) -> Vec<String> {
+    let opens_everywhere = |port: &Port| {
+        matches!(port.host_ip.as_deref(), None | Some("0.0.0.0" | "::"))
+            && port.mode.as_deref() != Some("host")
+    };
+
+    let mut warnings = Vec::new();
+    for &name in here {
+        for (needed, dependency) in model.dependencies(name) {
+            let is_local = here.contains(&needed) || rows_of(state, needed).any(|row| row.local);
+            if is_local || dependency.condition == Condition::Completed {
+                continue;
+            }
+
+            let other = &model.services[needed];
+            let hosts = other_hosts(state, needed).unwrap_or_else(|| "another host".to_owned());
+            let is_published = !other.ports.is_empty() && other.ports.iter().all(opens_everywhere);
+            if other.is_in_host_network() {
+                warnings.push(format!(
+                    "{needed} has network_mode: host on {hosts}, so {name} reaches it only at that \
+                     host's address; use that address, or run both on one host"
+                ));
+            } else if model.services[name].is_in_host_network() && !is_published {
+                warnings.push(format!(
+                    "{name} has network_mode: host, so it reaches {needed} on {hosts} only at ports \
+                     that are published on all hosts; run both on one host"
+                ));
+            }
+        }
+    }
+    warnings
 }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
+use std::path::Path;
 
 use anyhow::Context;
 use ipnet::IpNet;
@@ -173,30 +174,28 @@ impl Model {
         })
     }
 
-    /// Returns Docker's names of the volumes that only this service has.
-    pub(super) fn volume_names(&self, name: &str) -> impl Iterator<Item = &str> {
-        let others = self
-            .services
-            .iter()
-            .filter(move |(other, _)| *other != name);
-        let of_others = others.flat_map(|(_, service)| &service.volumes);
-        let mounts = self.services[name].volumes.iter();
-        let own =
-            mounts.filter(move |own| of_others.clone().all(|other| other.source != own.source));
-        own.filter_map(|mount| self.volumes.get(&mount.source)?["name"].as_str())
+    /// Returns Docker's name of a named volume.
+    pub(super) fn volume_name(&self, mount: &Mount) -> Option<&str> {
+        self.volumes.get(&mount.source)?["name"].as_str()
     }
 
-    /// Whether the file shows that the copies of a service would differ, by its own volumes or by
-    /// those of a service in its network namespace. An image can have further volumes.
-    pub(super) fn has_data(&self, name: &str) -> bool {
-        let own = &self.services[name];
+    /// Returns the writable mounts of a service, and of the services in its network namespace. An
+    /// image can have further volumes.
+    pub(super) fn data_mounts(&self, name: &str) -> impl Iterator<Item = &Mount> + Clone {
         let mode = Some(format!("service:{name}"));
         let sidecars = self
             .services
             .values()
-            .filter(|other| other.network_mode == mode && !other.is_replicated());
-        let mut mounts = sidecars.chain([own]).flat_map(|service| &service.volumes);
-        !own.is_replicated() && mounts.any(|mount| !mount.read_only)
+            .filter(move |other| other.network_mode == mode && !other.is_replicated());
+        let mounts = sidecars
+            .chain([&self.services[name]])
+            .flat_map(|service| &service.volumes);
+        mounts.filter(|mount| !mount.read_only)
+    }
+
+    /// Whether the file shows that the copies of a service would differ.
+    pub(super) fn has_data(&self, name: &str) -> bool {
+        !self.services[name].is_replicated() && self.data_mounts(name).next().is_some()
     }
 
     /// Whether all hosts see the same files in a volume.
@@ -214,6 +213,29 @@ impl Model {
         let service = self.services.get(name).into_iter();
         let all = service.flat_map(|service| &service.depends_on);
         all.filter(|(name, _)| self.services.contains_key(*name))
+    }
+
+    /// Whether another service waits for the end of this one.
+    pub(super) fn is_job(&self, name: &str) -> bool {
+        let mut needs = self
+            .services
+            .values()
+            .filter_map(|other| other.depends_on.get(name));
+        needs.any(|dependency| dependency.condition == Condition::Completed)
+    }
+
+    /// Sorts services by the length of their longest chain of dependencies. Hosts that start their
+    /// services in this order never wait for each other in a circle.
+    pub(super) fn sort_by_depth(&self, names: &mut [&String]) {
+        let mut depths: BTreeMap<&String, usize> = BTreeMap::new();
+        for name in self.closure(self.services.keys(), &|_| false) {
+            let below = self
+                .dependencies(name)
+                .filter_map(|(needed, _)| depths.get(needed));
+            let depth = below.max().map_or(0, |depth| depth + 1);
+            depths.insert(name, depth);
+        }
+        names.sort_by_key(|name| depths.get(*name).copied());
     }
 
     /// Returns all that each service depends on, also through services of other hosts.
@@ -268,6 +290,12 @@ impl Model {
     }
 }
 
+impl Mount {
+    pub(super) fn directory(&self) -> Option<&Path> {
+        (self.r#type == "bind").then_some(self.source.as_ref())
+    }
+}
+
 impl Network {
     pub(super) fn is_external(&self) -> bool {
         self.external == true || self.external.is_object()
@@ -302,6 +330,10 @@ impl Service {
             .get("healthcheck")
             .is_some_and(|check| check["disable"] != true);
         always_restarts || has_check || !self.ports.is_empty() || self.rest.contains_key("expose")
+    }
+
+    pub(super) fn is_in_host_network(&self) -> bool {
+        self.network_mode.as_deref() == Some("host")
     }
 
     pub(super) fn is_replicated(&self) -> bool {

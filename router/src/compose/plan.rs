@@ -10,17 +10,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_host::warning::project::joined;
 use weft_model::NodeName;
-use weft_model::compose::{Claim, ProjectState};
+use weft_model::compose::{Claim, GlobalServices, ProjectState};
 use weft_model::homes::{Copies, HostCopy};
 use weft_model::objects::{
-    CopyRole, CopyState, HostPrefix, ServiceCopy, ServiceDefinition, ServiceState,
+    CopyRole, CopyState, CopyTraits, HostPrefix, ServiceCopy, ServiceDefinition, ServiceState,
 };
 
 use super::arguments::StartKind;
-use super::constraints::{allowed_hosts, is_global};
+use super::constraints::{allowed_hosts, is_global, is_single};
 use super::definitions::definitions;
 use super::model::Model;
 use super::rows::{local_row, rows_of};
+use super::storage::{Former, former_homes, global_services, is_on_file_servers};
 pub(super) use concerns::Concern;
 
 /// A command, and the facts about this host's engine that matter for it.
@@ -34,8 +35,10 @@ pub(super) struct Request<'a> {
     pub(super) with_dependencies: bool,
     /// Services whose containers are about to move from bridges to weft.
     pub(super) on_bridges: BTreeSet<&'a String>,
-    /// Names of the engine's volumes.
-    pub(super) volumes: BTreeSet<String>,
+    /// Those of `on_bridges` that have no running container in a network.
+    pub(super) leftovers: BTreeSet<&'a String>,
+    /// Sources of the file's mounts that may have data on this host.
+    pub(super) filled: BTreeSet<String>,
 }
 
 /// The reason why a service starts here, or why not.
@@ -45,20 +48,22 @@ pub(super) enum Decision {
     /// The container of `run`.
     OneOff,
     AtHome,
+    /// This host is its home under its former name.
+    Renamed,
     /// Its clients have used this copy on a bridge.
     FromBridge,
     /// It has containers here, but no data and no home.
     Present,
     /// It has no home yet.
     First,
-    /// Another copy without data.
+    /// Another copy without data of its own.
     Replica,
     /// The command or the file needs a container here, but that is no request for a copy of data.
     Spare,
     /// Not here: it has a home on another host.
     Elsewhere,
-    /// Not here: clients have used another copy while this one was stopped.
-    Stale,
+    /// Not here: another host is its home under its former name.
+    RenamedElsewhere,
     /// Not here: a constraint excludes this host.
     Excluded,
     /// Not here: it shares a namespace or volumes with a service that does not start here.
@@ -72,6 +77,7 @@ pub(super) enum Decision {
 pub(super) struct Step {
     pub(super) decision: Decision,
     copies: Copies,
+    former: Vec<Former>,
     has_data: bool,
     /// The hosts that its constraints permit.
     allowed: Option<BTreeSet<NodeName>>,
@@ -88,6 +94,7 @@ pub(super) struct Plan<'a> {
     pub(super) claims: BTreeMap<String, Claim>,
     /// The file as other hosts are to see it afterwards.
     pub(super) file: Vec<ServiceDefinition>,
+    pub(super) global: GlobalServices,
     pub(super) concerns: Vec<Concern>,
 }
 
@@ -118,7 +125,11 @@ impl Decision {
     pub(super) fn starts_here(self) -> bool {
         !matches!(
             self,
-            Self::Elsewhere | Self::Stale | Self::Excluded | Self::Separated | Self::Homeless
+            Self::Elsewhere
+                | Self::RenamedElsewhere
+                | Self::Excluded
+                | Self::Separated
+                | Self::Homeless
         )
     }
 }
@@ -130,6 +141,14 @@ impl Step {
 
     fn other_homes(&self) -> impl Iterator<Item = &HostCopy> + Clone {
         self.copies.homes().filter(|one| !one.local)
+    }
+
+    /// Returns this host's home under a former name, unless the service has other data by now.
+    fn inherited(&self) -> Option<&Former> {
+        let own = self.former.iter().find(|former| former.home.local)?;
+        let mut with_data = self.other_homes().filter(|one| one.copy.has_data);
+        let is_in_use = with_data.all(|one| one.copy.group == own.home.copy.group);
+        is_in_use.then_some(own)
     }
 
     /// Returns the copies of a service without a home that may have its only data. A volume without
@@ -147,7 +166,10 @@ impl Step {
 
     /// Returns the other hosts that have the service, or else those that the file permits.
     pub(super) fn other_hosts(&self) -> String {
-        let homes: BTreeSet<&NodeName> = self.other_homes().map(|one| &one.node).collect();
+        let mut homes: BTreeSet<&NodeName> = self.other_homes().map(|one| &one.node).collect();
+        if self.decision == Decision::RenamedElsewhere {
+            homes.extend(self.former.iter().map(|former| &former.home.node));
+        }
         match &self.allowed {
             _ if !homes.is_empty() => joined(homes),
             Some(hosts) if hosts.len() == 1 => joined(hosts),
@@ -165,7 +187,8 @@ impl Step {
             Decision::Replica => "a further copy",
             Decision::Spare => "a spare copy, which no client uses",
             Decision::Elsewhere | Decision::Homeless => "its home is there",
-            Decision::Stale => "the copy here is stale",
+            Decision::Renamed => "its data is here, under another name",
+            Decision::RenamedElsewhere => "its data is there, under another name",
             Decision::Excluded => "its constraints exclude this host",
             Decision::Separated => "it shares a namespace or volumes with a service there",
         }
@@ -214,6 +237,7 @@ impl<'a> Request<'a> {
         let mut plan = Plan {
             claims: planner.claims(&here, &steps),
             file: planner.file(&here),
+            global: global_services(model),
             concerns: Vec::new(),
             here,
             elsewhere,
@@ -268,6 +292,14 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
+    /// Returns the former names of this host's renamed services, by their new names.
+    pub(super) fn renamed(&self) -> BTreeMap<String, String> {
+        let steps = self.steps.iter();
+        let renamed =
+            steps.filter_map(|(&name, step)| Some((name.clone(), step.inherited()?.name.clone())));
+        renamed.collect()
+    }
+
     /// Returns the services that get containers here, without the one of `run`.
     pub(super) fn lasting(&self) -> Vec<&'a String> {
         let here = self.here.iter().copied();
@@ -275,14 +307,14 @@ impl<'a> Plan<'a> {
             .collect()
     }
 
-    /// Returns the services here that must run before one of `pending`, on other hosts, can.
-    pub(super) fn needed_by(
-        &self,
-        model: &'a Model,
-        pending: impl Iterator<Item = &'a String>,
-    ) -> Vec<&'a String> {
-        let needed = model.closure(pending, &|_| false);
-        let here = self.here.iter().copied();
+    /// Returns the services here that services of other hosts depend on.
+    pub(super) fn needed_elsewhere(&self, model: &'a Model) -> Vec<&'a String> {
+        let others = model
+            .services
+            .keys()
+            .filter(|name| !self.steps[name].decision.starts_here());
+        let needed = model.closure(others, &|_| false);
+        let here = self.lasting().into_iter();
         here.filter(|name| needed.contains(name)).collect()
     }
 }
@@ -344,6 +376,7 @@ impl<'a> Planner<'a> {
                     local: row.local,
                     is_alive: row.state != ServiceState::Unknown,
                     copy: ServiceCopy::inherited(row.state, row.has_volume),
+                    traits: CopyTraits::default(),
                 });
             }
         }
@@ -362,7 +395,15 @@ impl<'a> Planner<'a> {
     fn brings_clients(&self, name: &String, step: &Step) -> bool {
         let own = step.copies.own().map(|own| own.copy);
         let is_spare = own.is_some_and(|own| own.role == CopyRole::Spare && own.has_data);
-        self.request.on_bridges.contains(name) && !is_spare
+        let is_home = step.own_home().is_some_and(|own| own.copy.exists());
+        // Stopped containers have no clients, so they count only if nothing speaks against them.
+        let is_unwanted = if step.has_data {
+            step.other_homes().next().is_some() || step.copies.is_lost()
+        } else {
+            !self.is_allowed_here(step)
+        };
+        let is_unused = is_spare || (is_unwanted && self.request.leftovers.contains(name));
+        self.request.on_bridges.contains(name) && !is_home && !is_unused
     }
 
     fn step(&self, name: &String) -> Step {
@@ -374,11 +415,16 @@ impl<'a> Planner<'a> {
             decision: Decision::Named,
             has_data: (is_stored && !service.is_replicated()) || self.model.has_data(name),
             allowed: homes.and_then(|homes| allowed_hosts(self.model, name, &homes.members)),
+            former: homes.map_or_else(Vec::new, |homes| former_homes(self.model, name, homes)),
             copies,
         };
 
         let is_replica = step.copies.own().is_some_and(|own| {
-            own.copy.role == CopyRole::Replica && !step.copies.is_last_in_use(&own.copy)
+            // The daemon counts such a copy as asked for once it knows the file.
+            let is_adopted = is_global(service) && !is_stored;
+            own.copy.role == CopyRole::Replica
+                && !is_adopted
+                && !step.copies.is_last_in_use(&own.copy)
         });
         let unnamed = match step.own_home() {
             _ if self.brings_clients(name, &step) => Decision::FromBridge,
@@ -386,7 +432,10 @@ impl<'a> Planner<'a> {
             _ if is_replica && step.has_data && step.copies.primaries().next().is_some() => {
                 Decision::Spare
             }
-            Some(own) => self.at_home(name, &step, &own.copy),
+            // A constraint moves a service of which nothing is left here.
+            Some(own) if own.copy.is_vacant() && !self.is_allowed_here(&step) => Decision::Excluded,
+            Some(_) => Decision::AtHome,
+            None if step.inherited().is_some() => Decision::Renamed,
             None => self.without_home(name, &step),
         };
         step.decision = match self.request.kind {
@@ -403,32 +452,6 @@ impl<'a> Planner<'a> {
         step
     }
 
-    fn at_home(&self, name: &String, step: &Step, own: &ServiceCopy) -> Decision {
-        let is_removed = own.state == CopyState::Removed;
-        if !step.has_data {
-            let has_moved = is_removed && !self.is_allowed_here(step);
-            return if has_moved {
-                Decision::Excluded
-            } else {
-                Decision::AtHome
-            };
-        }
-
-        let is_stopped = is_removed || own.state == CopyState::Stopped;
-        let is_stale = step.other_homes().any(|other| {
-            // Before 0.6.0, people gave up a second copy of a dependency by removing its containers.
-            let has_containers =
-                other.copy.group == own.group && other.copy.state != CopyState::Removed;
-            other.outdates(own)
-                || (is_removed && has_containers && self.dependencies.contains(name))
-        });
-        if is_stopped && is_stale {
-            Decision::Stale
-        } else {
-            Decision::AtHome
-        }
-    }
-
     fn without_home(&self, name: &String, step: &Step) -> Decision {
         let service = &self.model.services[name];
         // A constraint moves a service without data. It can't move data.
@@ -440,10 +463,16 @@ impl<'a> Planner<'a> {
         if step.has_data && step.copies.is_lost() {
             return Decision::Homeless;
         }
-        if !step.has_data
-            && local_row(self.state, name).is_some_and(|row| row.state != ServiceState::Planned)
-        {
+        let is_present = local_row(self.state, name).is_some_and(|row| {
+            let is_wanted = row.state.is_running() || self.is_allowed_here(step);
+            let keeps_clients = !step.has_data || (is_global(service) && !row.spare);
+            row.state != ServiceState::Planned && is_wanted && keeps_clients
+        });
+        if is_present {
             return Decision::Present;
+        }
+        if !has_home && !step.former.is_empty() {
+            return Decision::RenamedElsewhere;
         }
         if !self.is_allowed_here(step) {
             return Decision::Excluded;
@@ -457,7 +486,9 @@ impl<'a> Planner<'a> {
             };
         }
         if is_global(service) {
-            return if step.has_data {
+            let shares_data = local_row(self.state, name).is_none_or(|row| !row.spare)
+                && is_on_file_servers(self.model, name, step.other_homes());
+            return if step.has_data && !shares_data {
                 Decision::Spare
             } else {
                 Decision::Replica
@@ -466,7 +497,7 @@ impl<'a> Planner<'a> {
 
         // A new host joins in with the services at the front. Like a command with names, it also
         // starts a dependency of which nothing is left elsewhere.
-        let is_adding = self.is_new_host || self.request.is_named;
+        let is_adding = (self.is_new_host || self.request.is_named) && !is_single(service);
         let exists = homes.any(|one| one.copy.state != CopyState::Removed)
             || rows_of(self.state, name).any(|row| !row.local);
         let is_usable = exists && self.dependencies.contains(name);

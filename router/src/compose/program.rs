@@ -157,6 +157,26 @@ impl Compose {
         failure_of(&mut self.command(words, Stdio::inherit())?)
     }
 
+    /// Stops and removes the containers of services that the file lacks. Returns the exit status if
+    /// that fails.
+    pub(super) fn remove(&self, project: &str, services: &[&str]) -> Result<Option<ExitCode>> {
+        // With a name and without a file, Compose goes by the containers' labels.
+        let mut command = Command::new(self.program[0]);
+        command.args(&self.program[1..]);
+        command.args(["--project-name", project, "rm", "--stop", "--force", "--"]);
+        failure_of(
+            command
+                .args(services)
+                .stdin(Stdio::null())
+                .stdout(io::stderr()),
+        )
+    }
+
+    /// Whether [`Self::model`] has returned the services of all profiles.
+    pub(super) fn has_read_all_profiles(&self) -> bool {
+        self.complete_model.get().is_some()
+    }
+
     fn output(&self, words: &[&str]) -> Result<Result<Vec<u8>, Refused>> {
         let output = self
             .command(words, Stdio::null())?

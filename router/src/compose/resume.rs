@@ -43,7 +43,8 @@ pub(super) fn resume(
     } else {
         &arguments.operands
     };
-    let services = model.closure(named, &|name| here(name).is_none());
+    let mut services = model.closure(named, &|name| here(name).is_none());
+    model.sort_by_depth(&mut services);
     let mut dependencies = services.iter().flat_map(|name| model.dependencies(name));
     if !dependencies.any(|(name, _)| here(name).is_none() && rows_of(&state, name).next().is_some())
     {

@@ -16,16 +16,18 @@ use super::ComposeArgs;
 use super::arguments::{Arguments, StartKind};
 use super::claim::Claimant;
 use super::dependencies::{awaited, awaited_at_end};
-use super::elsewhere::missed_restarts;
+use super::elsewhere::{missed_restarts, unreachable_dependencies};
 use super::exposure;
 use super::findings::Findings;
 use super::model::Model;
+use super::orphans;
 use super::override_file;
-use super::plan::{Plan, Request};
+use super::plan::{Decision, Plan, Request};
 use super::program::Compose;
 use super::rows::rows_of;
 use super::services::examine;
-use super::waiting::{Verdict, Waiter, verdict, whereabouts};
+use super::storage::filled_sources;
+use super::waiting::{Deferred, Verdict, Waiter, verdict, whereabouts};
 use crate::client::{Client, WRITE_TIMEOUT};
 use crate::show;
 
@@ -98,7 +100,8 @@ pub(super) fn start(
         is_named: !named.is_empty(),
         with_dependencies: !arguments.has(&["--no-deps"]),
         on_bridges: BTreeSet::new(),
-        volumes: BTreeSet::new(),
+        leftovers: BTreeSet::new(),
+        filled: BTreeSet::new(),
     };
 
     let start = Start {
@@ -123,10 +126,13 @@ impl<'a> Start<'a> {
         let (project, _) = examine(self.model, &engine, &candidates);
         let moved = containers_on_bridges(&project, &engine);
 
+        let disconnected = self.services_of(engine.disconnected.values());
+        let running = self.services_of(moved.values().copied().filter(|owner| !owner.is_stopped));
+        request.on_bridges = &self.services_of(moved.values().copied()) | &disconnected;
+        request.leftovers = &request.on_bridges - &running;
+        request.filled = filled_sources(self.model, &engine.volumes);
+
         // Containers that move must be able to start on weft too.
-        let is_moved = |name: &&String| moved.values().any(|owner| self.owns(owner, &[name]));
-        request.on_bridges = self.model.services.keys().filter(is_moved).collect();
-        request.volumes.clone_from(&engine.volumes);
         let checked = request.on_bridges.iter().copied();
         let checked: Vec<&String> = checked.chain(candidates.iter().copied()).collect();
         let (project, findings) = examine(self.model, &engine, &checked);
@@ -150,16 +156,45 @@ impl<'a> Start<'a> {
         }
 
         let lasting = plan.lasting();
-        exposed.retain(|name, _| lasting.contains(name) || is_moved(name));
+        exposed.retain(|name, _| lasting.contains(name) || request.on_bridges.contains(name));
         let notes = exposed.into_values().flatten();
         for note in notes.chain(missed_restarts(self.model, &state, &lasting)) {
             eprintln!("weft: note: {note}");
         }
+        for warning in unreachable_dependencies(self.model, &state, &plan.here) {
+            eprintln!("weft: warning: {warning}");
+        }
 
+        for name in lasting.iter().filter(|name| disconnected.contains(**name)) {
+            if let Some(code) = self.reconnect(name)? {
+                return Ok(code);
+            }
+        }
         if plan.elsewhere.is_empty() {
             return Err(self.compose.exec(&self.arguments.command));
         }
-        self.start_beside_others(&request, &plan, &state)
+        let result = self.start_beside_others(&request, &plan, &state);
+        if result.as_ref().is_err_and(|error| error.is::<Deferred>())
+            && let Some(code) = self.keep_claims(&plan)?
+        {
+            return Ok(code);
+        }
+        result
+    }
+
+    /// Creates the containers of new homes, whose claims would end with this process. Returns the
+    /// exit status if Compose fails.
+    fn keep_claims(&self, plan: &Plan<'a>) -> Result<Option<ExitCode>> {
+        for name in &plan.here {
+            if matches!(
+                plan.steps[name].decision,
+                Decision::First | Decision::Replica
+            ) && let Some(code) = self.up_alone(name, &["--no-start"])?
+            {
+                return Ok(Some(code));
+            }
+        }
+        Ok(None)
     }
 
     fn claimant(&self) -> Claimant<'a> {
@@ -170,13 +205,40 @@ impl<'a> Start<'a> {
         }
     }
 
-    /// Whether a container belongs to one of these services.
-    fn owns(&self, owner: &ContainerOwner, services: &[&String]) -> bool {
-        owner.project.as_ref() == Some(&self.model.name)
-            && owner
-                .service
-                .as_ref()
-                .is_some_and(|name| services.contains(&name))
+    /// Returns the services of the file that these containers belong to.
+    fn services_of<'e>(
+        &self,
+        owners: impl Iterator<Item = &'e ContainerOwner>,
+    ) -> BTreeSet<&'a String> {
+        let own = owners.filter(|owner| owner.project.as_ref() == Some(&self.model.name));
+        let services =
+            own.filter_map(|owner| self.model.services.get_key_value(owner.service.as_ref()?));
+        services.map(|(name, _)| name).collect()
+    }
+
+    /// Recreates containers that have left their network. Older versions of Compose don't notice
+    /// that, and only Compose knows their aliases there.
+    fn reconnect(&self, service: &str) -> Result<Option<ExitCode>> {
+        if self.kind != StartKind::Up || self.arguments.has(&["--no-recreate"]) {
+            eprintln!(
+                "weft: warning: {service} has lost its network; to repair it: weft compose up -d"
+            );
+            return Ok(None);
+        }
+
+        eprintln!("weft: recreating {service}, which has lost its network");
+        if self.arguments.is_dry_run() {
+            return Ok(None);
+        }
+        self.up_alone(service, &["--no-start", "--force-recreate"])
+    }
+
+    /// Runs `up` for one service, before the user's command. Returns the exit status if it fails.
+    fn up_alone(&self, service: &str, flags: &[&str]) -> Result<Option<ExitCode>> {
+        let of_user = self.flags_for_dependencies();
+        let of_user: Vec<&str> = of_user.iter().map(String::as_str).collect();
+        self.compose
+            .prepare(&[&["up", "--no-deps"], flags, &of_user, &[service]].concat())
     }
 
     /// Returns the hashes that containers need for this command not to recreate them, by service.
@@ -227,6 +289,9 @@ impl<'a> Start<'a> {
         }
 
         let answer: Moved = request_move(self.client, "/v1/compose/hold", &request, &basic)?;
+        for container in &answer.repaired {
+            eprintln!("weft: restarted {container}, which had lost its network");
+        }
         for (container, why) in &answer.failed {
             eprintln!("weft: note: {container} can't start until it is recreated: {why}");
         }
@@ -252,7 +317,7 @@ impl<'a> Start<'a> {
         // Without names, Compose would start all services.
         if plan.here.is_empty() {
             eprintln!("weft: no service of the project belongs to this host");
-            return Ok(ExitCode::SUCCESS);
+            return orphans::remove(self.arguments, self.compose, self.model, state);
         }
         if self.kind == StartKind::Watch {
             bail!("watch would start them here too; instead use: weft compose up --watch");
@@ -272,19 +337,17 @@ impl<'a> Start<'a> {
             let first = self.first(request, plan, state);
             for name in &first {
                 waiter.wait(awaited(self.model, &[name]))?;
-                let flags = self.flags_for_dependencies();
-                let words = ["up", "--detach", "--no-deps"]
-                    .into_iter()
-                    .chain(flags.iter().map(String::as_str));
-                let words: Vec<&str> = words.chain([name.as_str()]).collect();
-                if let Some(code) = self.compose.prepare(&words)? {
+                if let Some(code) = self.up_alone(name, &["--detach"])? {
                     return Ok(code);
                 }
                 self.claimant().announce(&plan.lasting())?;
             }
 
-            let is_named =
-                |name: &&String| self.arguments.operands.is_empty() || request.names(name);
+            // Compose would run a job a second time.
+            let is_named = |name: &&String| {
+                (self.arguments.operands.is_empty() && !self.model.is_job(name))
+                    || request.names(name)
+            };
             last.retain(|name| is_named(name) || !first.contains(name));
             waiter.wait(awaited(self.model, &last))?;
         }
@@ -334,7 +397,12 @@ impl<'a> Start<'a> {
         ]);
         // In `run`, `-t` asks for a terminal.
         if self.kind == StartKind::Up {
-            flags.extend(self.arguments.written(&["--scale", "-t", "--timeout"]));
+            flags.extend(self.arguments.written(&[
+                "--scale",
+                "-t",
+                "--timeout",
+                "--remove-orphans",
+            ]));
         }
         if self.arguments.has(&["--always-recreate-deps"]) {
             flags.push("--force-recreate".to_owned());
@@ -349,18 +417,27 @@ impl<'a> Start<'a> {
         plan: &Plan<'a>,
         state: &ProjectState,
     ) -> Vec<&'a String> {
-        let pending = awaited(self.model, &plan.here).into_iter();
-        let pending =
-            pending.filter(|(name, wanted)| verdict(state, name, *wanted) != Verdict::Met);
-        let needed = plan.needed_by(self.model, pending.map(|(name, _)| name));
+        // While this host waits, the other hosts may be waiting too.
+        let mut awaited = awaited(self.model, &plan.here).into_iter();
+        let must_wait = awaited.any(|(name, wanted)| verdict(state, name, wanted) != Verdict::Met);
+        let needed = if must_wait {
+            plan.needed_elsewhere(self.model)
+        } else {
+            Vec::new()
+        };
 
         // Compose applies these to all services that it is given, but the user has not named all.
         let affects_named = ["--force-recreate", "--renew-anon-volumes", "-V"];
         let is_separate = !self.arguments.operands.is_empty()
             && (self.kind != StartKind::Up || self.arguments.has(&affects_named));
-        let here = plan.here.iter().copied();
-        here.filter(|name| needed.contains(name) || (is_separate && !request.names(name)))
-            .collect()
+        let mut first = plan.here.clone();
+        first.retain(|name| needed.contains(name) || (is_separate && !request.names(name)));
+        self.model.sort_by_depth(&mut first);
+        if first.len() == plan.here.len() {
+            // Without a service, the user's command would start all.
+            first.pop();
+        }
+        first
     }
 
     /// Returns the user's command for exactly these services.

@@ -3,9 +3,11 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use weft_model::compose::VacateRequest;
+use weft_model::compose::{ProjectState, VacateRequest};
+use weft_model::objects::CopyState;
 
 use super::arguments::Arguments;
+use super::list::project_state;
 use super::program::Compose;
 use crate::client::Client;
 
@@ -17,8 +19,7 @@ pub(super) fn run(
     client: &Client,
 ) -> Result<Option<ExitCode>> {
     let verb = &arguments.command[0];
-    // `rm -v` deletes only anonymous volumes.
-    let with_data = verb == "down" && arguments.has(&["-v", "--volumes", "--volume"]);
+    let with_data = arguments.deletes_volumes();
     let removes_named = (verb == "down" || verb == "rm") && !arguments.operands.is_empty();
     if arguments.is_dry_run() || !(with_data || removes_named) {
         return Ok(None);
@@ -34,6 +35,9 @@ pub(super) fn run(
     };
     match client.post::<Vec<String>>("/v1/compose/vacate", &request) {
         Ok(kept) => {
+            if let Ok(state) = project_state(client, &request.project) {
+                report_second_copies(&request, &state);
+            }
             for service in kept {
                 eprintln!(
                     "weft: note: {service} keeps its home here, because Compose deletes neither \
@@ -47,4 +51,32 @@ pub(super) fn run(
         }
     }
     Ok(Some(ExitCode::SUCCESS))
+}
+
+/// Says whether the named copies with data are retired, if their service has another copy.
+fn report_second_copies(request: &VacateRequest, state: &ProjectState) {
+    for (service, copies) in state.homes.iter().flat_map(|homes| &homes.copies) {
+        let Some(own) = copies.own().map(|own| own.copy) else {
+            continue;
+        };
+        let is_removed = request.services.contains(service) && own.state == CopyState::Removed;
+        if !is_removed
+            || copies
+                .other_primaries()
+                .all(|one| one.copy.group != own.group)
+        {
+            continue;
+        }
+
+        if own.is_primary() {
+            eprintln!(
+                "weft: note: {service} keeps its home here, because no copy with other data runs"
+            );
+        } else {
+            eprintln!(
+                "weft: note: the copy of {service} here is retired; to give it clients again: weft \
+                 compose up -d {service}"
+            );
+        }
+    }
 }

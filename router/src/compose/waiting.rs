@@ -12,6 +12,7 @@ use super::dependencies::{Awaited, Goal};
 use super::list::project_state;
 use super::rows::rows_of;
 use crate::client::Client;
+use crate::remote::MAY_DEFER_VARIABLE;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval for repeating what the command waits for.
@@ -76,6 +77,20 @@ fn goal_text(goal: Goal) -> &'static str {
     }
 }
 
+/// The command has ended early, so that `weft --on` can first run it on the other hosts.
+#[derive(Debug, thiserror::Error)]
+#[error("the other hosts go first, because this one needs {0}")]
+pub(super) struct Deferred(String);
+
+fn may_defer() -> bool {
+    std::env::var_os(MAY_DEFER_VARIABLE).is_some()
+}
+
+/// Whether waiting can't help a dependency that is not met.
+fn needs_command(state: &ProjectState, service: &str, verdict: Verdict) -> bool {
+    verdict == Verdict::Failed || !rows_of(state, service).any(|row| row.state.is_running())
+}
+
 pub(super) struct Waiter<'a> {
     pub(super) client: &'a Client,
     pub(super) project: &'a str,
@@ -85,11 +100,8 @@ pub(super) struct Waiter<'a> {
 impl Waiter<'_> {
     /// Waits before the services here start.
     pub(super) fn wait(&self, awaited: BTreeMap<&String, Awaited>) -> Result<()> {
-        self.poll(awaited, Instant::now(), |service| {
-            format!(
-                "start it there, or go on without it by --no-deps. A service that you name always \
-                 starts here, with its own data: weft compose up -d {service}"
-            )
+        self.poll(awaited, Instant::now(), |_| {
+            "start it on its own host, or go on without it by --no-deps".to_owned()
         })
     }
 
@@ -123,6 +135,9 @@ impl Waiter<'_> {
                     Verdict::Met => {
                         awaited.remove(service);
                         continue;
+                    }
+                    verdict if may_defer() && needs_command(&state, service, verdict) => {
+                        return Err(Deferred(text).into());
                     }
                     Verdict::Failed => format!("can't wait for {text}, because it has failed"),
                     Verdict::Pending if start.elapsed() >= self.timeout => {

@@ -1,5 +1,6 @@
 //! `weft --on HOSTS COMMAND`: runs any command with the weft of other hosts.
 
+use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read};
 use std::process::{ExitCode, Output, Stdio};
@@ -26,6 +27,13 @@ const WATCH: &str = concat!(
     r#"exec "$@""#
 );
 
+/// Set for a command that may end with [`DEFERRED_STATUS`] instead of waiting for another host.
+pub(crate) const MAY_DEFER_VARIABLE: &str = "WEFT_MAY_DEFER";
+/// `EX_TEMPFAIL` of sysexits.h: the command is to run again after the other hosts.
+pub(crate) const DEFERRED_STATUS: u8 = 75;
+/// How often a host may defer before it has to wait. A round starts one level of dependencies.
+const MAX_DEFERRALS: usize = 8;
+
 pub(crate) struct RunRequest {
     pub(crate) hosts: Vec<String>,
     /// Arguments of weft.
@@ -33,6 +41,8 @@ pub(crate) struct RunRequest {
     /// Standard input for each host.
     pub(crate) input: Option<String>,
     pub(crate) json: bool,
+    /// The command understands [`MAY_DEFER_VARIABLE`].
+    pub(crate) can_defer: bool,
 }
 
 impl RunRequest {
@@ -97,18 +107,29 @@ pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
     super::check_names(&request.hosts)?;
     let replay = Replay::default();
     if let [host] = &request.hosts[..] {
-        let output = run_on(host, request, &replay).with_context(|| host.clone())?;
+        let output = run_on(host, request, &replay, Vec::new()).with_context(|| host.clone())?;
         return Ok(status_of(&output).into());
     }
 
     let mut rows = Vec::new();
     let mut status = 0;
-    for (index, host) in request.hosts.iter().enumerate() {
+    let mut queue: VecDeque<_> = request.hosts.iter().map(|host| (host, 0)).collect();
+    while let Some((host, deferrals)) = queue.pop_front() {
         if !request.json {
             show::line(&format!("==> {host} <=="));
         }
-        let result = run_on(host, request, &replay);
+        let may_defer = request.can_defer && !queue.is_empty() && deferrals < MAX_DEFERRALS;
+        let switches = may_defer
+            .then_some(MAY_DEFER_VARIABLE)
+            .into_iter()
+            .collect();
+        let result = run_on(host, request, &replay, switches);
         status = result.as_ref().map_or(1, status_of);
+        if may_defer && status == DEFERRED_STATUS {
+            queue.push_back((host, deferrals + 1));
+            continue;
+        }
+
         let error = result.as_ref().err().map(|error| format!("{error:#}"));
         let output = result.map_or(Value::Null, |output| json_of(&output.stdout));
         rows.push(Row {
@@ -120,9 +141,12 @@ pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
 
         if status != 0 {
             let why = error.unwrap_or_else(|| format!("exit status {status}"));
-            match request.hosts[index + 1..].join(",").as_str() {
+            let rest: Vec<&str> = queue.iter().map(|(host, _)| host.as_str()).collect();
+            let has_begun = queue.iter().any(|(_, deferrals)| *deferrals > 0);
+            let verb = if has_begun { "finish" } else { "run" };
+            match rest.join(",").as_str() {
                 "" => eprintln!("weft: {host}: {why}"),
-                rest => eprintln!("weft: {host}: {why}; the command did not run on {rest}"),
+                rest => eprintln!("weft: {host}: {why}; the command did not {verb} on {rest}"),
             }
             break;
         }
@@ -134,14 +158,25 @@ pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
     Ok(status.into())
 }
 
-fn run_on(name: &str, request: &RunRequest, replay: &Replay) -> Result<Output> {
-    let output = run_connected(name, request, replay);
+/// `switches` are environment variables to set.
+fn run_on(
+    name: &str,
+    request: &RunRequest,
+    replay: &Replay,
+    switches: Vec<&str>,
+) -> Result<Output> {
+    let output = run_connected(name, request, replay, switches);
     // The connection is closed now, so a pending ctrl-C can end this process.
     SigSet::from(Signal::SIGINT).thread_unblock()?;
     output
 }
 
-fn run_connected(name: &str, request: &RunRequest, replay: &Replay) -> Result<Output> {
+fn run_connected(
+    name: &str,
+    request: &RunRequest,
+    replay: &Replay,
+    mut switches: Vec<&str>,
+) -> Result<Output> {
     let has_terminal = request.has_terminal();
     let ssh = Ssh::new()?;
     let mut host = Host::examine(&ssh, name)?;
@@ -161,7 +196,11 @@ fn run_connected(name: &str, request: &RunRequest, replay: &Replay) -> Result<Ou
     };
     let mut words = ["sh", "-c", &script, "sh"].map(OsString::from).to_vec();
     if has_terminal && !show::has_colours() {
-        words.extend(["env".into(), "NO_COLOR=1".into()]);
+        switches.push("NO_COLOR");
+    }
+    if !switches.is_empty() {
+        words.push("env".into());
+        words.extend(switches.iter().map(|name| format!("{name}=1").into()));
     }
     words.push(weft.into());
     words.extend(request.words.iter().cloned());

@@ -20,6 +20,12 @@ pub enum ProjectWarning {
         /// The other copies each have their own clients.
         divided: bool,
     },
+    /// Copies with data are stopped while clients use another one.
+    CopyStopped {
+        project: String,
+        service: String,
+        nodes: Vec<NodeName>,
+    },
     /// The host with the data of a service was removed from the cluster.
     HomeLost { project: String, service: String },
     VolumeSplit {
@@ -33,6 +39,14 @@ pub enum ProjectWarning {
 pub fn joined<'a>(nodes: impl IntoIterator<Item = &'a NodeName>) -> String {
     let names: Vec<&str> = nodes.into_iter().map(NodeName::as_str).collect();
     names.join(" and ")
+}
+
+/// Describes what becomes of copies that are stopped beside a running one.
+pub fn paused_text(service: &str, hosts: &str) -> String {
+    format!(
+        "{service} on {hosts} gets clients again whenever it starts, without the data that they \
+         write to the other copy. To retire it, run on {hosts}: weft compose rm --stop {service}"
+    )
 }
 
 /// Describes the problem and its remedies.
@@ -87,11 +101,24 @@ impl Display for ProjectWarning {
                     write!(
                         f,
                         "a spare copy on {}, which no client uses; its home is {homes}. To remove \
-                         the spare, run there: weft compose rm --stop {service}; to use it \
-                         instead, stop any other copy and run: weft compose up -d {service}",
+                         the spare, run there: weft compose rm --stop {service}; to give it clients, \
+                         run there: weft compose up -d {service}; it then serves beside a running \
+                         home, and replaces a stopped one. If all copies are to serve, give the \
+                         service the label weft.replicated=true",
                         joined(spare)
                     )
                 }
+            }
+            Self::CopyStopped {
+                project,
+                service,
+                nodes,
+            } => {
+                write!(
+                    f,
+                    "in project {project}, {}",
+                    paused_text(service, &joined(nodes))
+                )
             }
             Self::HomeLost { project, service } => write!(
                 f,

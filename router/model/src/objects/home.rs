@@ -1,7 +1,7 @@
 //! Companions of [`ProjectPart`](super::ProjectPart): the services that belong to a host, and the
 //! file from which it runs them. [`crate::homes`] combines the records of all hosts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +47,7 @@ pub struct ServiceCopy {
     /// Random number, shared by copies that a user has started beside each other. The clients of a
     /// host use only one group.
     pub group: u32,
-    /// Above the ranks of the copies that its host knew when a user asked for it; otherwise 0.
+    /// Above the ranks of the groups that a user has replaced by its group; otherwise 0.
     pub rank: u32,
 }
 
@@ -69,7 +69,8 @@ pub enum CopyRole {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CopyState {
-    /// A command is about to create the containers.
+    /// A command is about to create the containers, or they have not started since a user asked
+    /// for them.
     Planned,
     /// A container waits for its first start, or for a restart by its policy.
     Waiting,
@@ -109,6 +110,37 @@ pub struct ProjectFile {
     pub project: String,
     pub index: u8,
     pub services: Vec<ServiceDefinition>,
+    /// By service. They follow the other fields in the record, where 0.6.0 ignores them.
+    #[serde(skip)]
+    pub traits: BTreeMap<String, CopyTraits>,
+}
+
+/// Facts about a host's copy that [`ServiceCopy`] has no room for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyTraits {
+    /// The host's file has `mode: global`.
+    pub is_global: bool,
+    /// It is global, and has all of its data on file servers.
+    pub is_shared: bool,
+    pub storage: BTreeSet<StorageId>,
+}
+
+/// Hash that identifies a volume or directory of a project on all hosts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct StorageId([u8; 4]);
+
+impl StorageId {
+    /// `name` is the volume's name in Docker.
+    pub fn of_volume(name: &str) -> Self {
+        let [a, b, c, d, ..] = sha256(name.as_bytes());
+        Self([a, b, c, d])
+    }
+
+    /// `path` is relative for a directory below that of the project.
+    pub fn of_directory(path: &str) -> Self {
+        // The name of a volume has no slash.
+        Self::of_volume(&format!("{path}/"))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -139,19 +171,44 @@ impl ProjectFile {
     pub fn split(project: &str, services: &[ServiceDefinition]) -> Vec<Self> {
         let mut parts: Vec<Self> = Vec::new();
         for service in services {
-            let size = wire::encode(service).len();
-            match parts.last_mut() {
-                Some(last) if wire::encode(last).len() + size <= MAX_PART => {
-                    last.services.push(service.clone());
-                }
-                _ => parts.push(Self {
-                    project: project.to_owned(),
-                    index: u8::try_from(parts.len()).unwrap_or(u8::MAX),
-                    services: vec![service.clone()],
-                }),
-            }
+            let part = Self::with_room(&mut parts, project, wire::encode(service).len());
+            part.services.push(service.clone());
         }
         parts
+    }
+
+    /// Adds the traits of a service to the result of [`Self::split`].
+    pub fn add_traits(parts: &mut Vec<Self>, project: &str, service: &str, traits: CopyTraits) {
+        let part = Self::with_room(parts, project, wire::encode(&(service, &traits)).len());
+        part.traits.insert(service.to_owned(), traits);
+    }
+
+    /// Returns the last part, or a new one if the last has no room for `size` bytes.
+    fn with_room<'a>(parts: &'a mut Vec<Self>, project: &str, size: usize) -> &'a mut Self {
+        let is_full = |last: &Self| wire::encode(last).len() + last.tail().len() + size > MAX_PART;
+        if parts.last().is_none_or(is_full) {
+            parts.push(Self {
+                project: project.to_owned(),
+                index: u8::try_from(parts.len()).unwrap_or(u8::MAX),
+                ..Self::default()
+            });
+        }
+        let last = parts.len() - 1;
+        &mut parts[last]
+    }
+
+    /// Returns the fields after those of 0.6.0.
+    pub(super) fn tail(&self) -> Vec<u8> {
+        if self.traits.is_empty() {
+            return Vec::new();
+        }
+        wire::encode(&self.traits)
+    }
+
+    pub(super) fn decode(value: &[u8]) -> Option<Self> {
+        let (file, tail) = wire::decode_start(value).ok()?;
+        let (traits, _) = wire::decode_start(tail).unwrap_or_default();
+        Some(Self { traits, ..file })
     }
 
     pub(super) fn key(&self) -> Vec<u8> {
@@ -169,6 +226,30 @@ pub fn service_tag(project: &str, service: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::objects::{Kind, Object};
+
+    #[test]
+    fn traits_keep_their_format() {
+        let traits = CopyTraits {
+            is_global: true,
+            is_shared: false,
+            storage: [
+                StorageId::of_volume("shop_data"),
+                StorageId::of_directory("logs"),
+            ]
+            .into(),
+        };
+        let mut parts = Vec::new();
+        ProjectFile::add_traits(&mut parts, "shop", "db", traits);
+        let object = Object::ProjectFile(parts.remove(0));
+        let value = object.encode(Default::default());
+
+        let text = format!("    {}\n", data_encoding::HEXLOWER.encode(&value));
+        let golden = include_str!("../../../../tests/vectors/unreleased.txt");
+        assert!(golden.contains(&text), "{text}");
+        let read = Object::decode(Kind::PROJECT_FILE, &NodeId([1; 32]), &object.key(), &value);
+        assert_eq!(read.unwrap().0, object);
+    }
 
     #[test]
     fn largest_entry_fits_its_room() {

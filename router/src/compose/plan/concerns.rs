@@ -4,14 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use weft_host::members::plain;
-use weft_host::warning::project::{joined, split_text};
+use weft_host::warning::project::{joined, paused_text, split_text};
 use weft_model::NodeName;
 use weft_model::compose::HomesState;
 use weft_model::homes::{HostCopy, SplitVolume, split_volumes};
 use weft_model::objects::{CopyState, REPLICATED_LABEL, ServiceState};
 
 use super::{Decision, Plan, Planner, Step};
+use crate::compose::constraints::is_global;
 use crate::compose::definitions::{Difference, definitions};
+use crate::compose::storage::is_on_file_servers;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::compose) enum Concern {
@@ -46,6 +48,10 @@ pub(in crate::compose) enum Kind {
     Beside,
     /// Clients use the copy here instead of theirs.
     Instead,
+    /// Their copies are stopped beside a running one, and get clients again.
+    Paused,
+    /// They have the data under a former name of the service.
+    RenamedThere,
     /// Each copy keeps its clients.
     Divided,
     /// They have data, but no home.
@@ -97,8 +103,9 @@ pub(super) fn find(planner: &Planner<'_>, plan: &Plan<'_>) -> Vec<Concern> {
         .chain(&planner.request.on_bridges);
     for &name in services.collect::<BTreeSet<_>>() {
         let step = &plan.steps[name];
-        let found = of_data(planner, name, step)
+        let found = of_data(planner, plan, name)
             .into_iter()
+            .chain(of_paused(step))
             .chain(of_place(planner, step));
         concerns.extend(found.map(|(kind, hosts)| Concern::Service {
             service: name.clone(),
@@ -132,6 +139,21 @@ fn of_files(planner: &Planner<'_>, homes: &HomesState) -> Vec<Concern> {
 }
 
 fn of_renaming(plan: &Plan<'_>, homes: &HomesState) -> Option<Concern> {
+    for &name in &plan.here {
+        let step = &plan.steps[name];
+        if step.copies.all.is_empty()
+            && step.inherited().is_none()
+            && let Some(former) = step.former.first()
+        {
+            return Some(Concern::Renamed {
+                service: name.clone(),
+                former: plain(former.name.clone()),
+                host: former.home.node.clone(),
+            });
+        }
+    }
+
+    // The volume may have a new name too, and hosts before 0.7.0 don't announce their volumes.
     let is_empty = |name: &&&String| {
         plan.steps[*name].has_data && plan.steps[*name].decision == Decision::First
     };
@@ -179,14 +201,39 @@ fn of_volumes(planner: &Planner<'_>, plan: &Plan<'_>, homes: &HomesState) -> Vec
     concerns.collect()
 }
 
-fn of_data(planner: &Planner<'_>, name: &str, step: &Step) -> Option<(Kind, String)> {
+fn of_paused(step: &Step) -> Option<(Kind, String)> {
+    let hosts = joined(step.copies.paused().map(|one| &one.node));
+    (step.has_data && !hosts.is_empty()).then_some((Kind::Paused, hosts))
+}
+
+/// Whether this host has data of a service, with or without containers.
+fn has_data_here(planner: &Planner<'_>, plan: &Plan<'_>, name: &String) -> bool {
+    let step = &plan.steps[name];
+    let model = planner.model;
+    let in_use = plan.here.iter().flat_map(|other| model.data_mounts(other));
+    let is_unused = |source: &String| {
+        planner.request.filled.contains(source) && in_use.clone().all(|used| used.source != *source)
+    };
+
+    step.copies.own().is_some()
+        || step.former.iter().any(|former| former.home.local)
+        || planner.request.on_bridges.contains(name)
+        // Compose creates all volumes of the file, so only those from before weft indicate data.
+        || (!planner.state.is_held && model.data_mounts(name).any(|mount| is_unused(&mount.source)))
+}
+
+fn of_data(planner: &Planner<'_>, plan: &Plan<'_>, name: &String) -> Option<(Kind, String)> {
+    let step = &plan.steps[name];
+    if step.decision == Decision::RenamedElsewhere {
+        return Some((Kind::RenamedThere, step.other_hosts()));
+    }
     if step.other_homes().next().is_none() {
         let is_new = step.own_home().is_none() && step.decision.starts_here();
         let rows = planner
             .state
             .services
             .iter()
-            .filter(|row| row.service == name && !row.local);
+            .filter(|row| row.service == *name && !row.local);
         let with_data = rows.filter(|row| row.has_volume || row.state == ServiceState::Removed);
         let hosts = joined(with_data.map(|row| &row.node));
         return (is_new && !hosts.is_empty()).then_some((Kind::UnusedThere, hosts));
@@ -195,31 +242,36 @@ fn of_data(planner: &Planner<'_>, name: &str, step: &Step) -> Option<(Kind, Stri
         return None;
     }
 
-    let is_rival = |one: &HostCopy| one.copy.is_primary() && !one.copy.is_vacant();
-    let exists = |one: &HostCopy| is_rival(one) && one.copy.state != CopyState::Planned;
-    let is_working = |one: &HostCopy| one.is_active() || one.copy.state == CopyState::Planned;
-    let works_there = step.other_homes().any(is_working);
-    let own = step.own_home();
-    let is_divided = own.is_some_and(|own| {
-        step.other_homes()
-            .any(|one| is_rival(one) && one.copy.group != own.copy.group)
-    });
-    let mut volumes = planner.model.volume_names(name);
-    // Compose creates all volumes of the file, so only those from before weft indicate data.
-    let has_old_volume =
-        !planner.state.is_held && volumes.any(|name| planner.request.volumes.contains(name));
-    let has_data_here = step.copies.own().is_some() || has_old_volume;
+    let rivals = step
+        .copies
+        .other_primaries()
+        .filter(|one| one.copy.exists());
+    let own = step
+        .own_home()
+        .or(step.inherited().map(|former| &former.home));
+    let is_planned = |own: &HostCopy| own.copy.state == CopyState::Planned;
+    let is_new = own.is_none_or(is_planned) && step.inherited().is_none();
+    let is_alone = rivals.clone().next().is_none();
+    let mut divided = rivals.filter(|one| own.is_some_and(|own| one.copy.group != own.copy.group));
+    let is_divided = divided.clone().next().is_some();
 
     let kind = match step.decision {
-        Decision::AtHome if !step.other_homes().any(exists) => return None,
-        Decision::Named if !works_there && (own.is_none() || is_divided) => Kind::Instead,
+        Decision::Named if is_new && step.copies.kept_by_request().is_some() => Kind::Beside,
+        Decision::Named | Decision::AtHome | Decision::Renamed if is_alone => {
+            return None;
+        }
+        Decision::Named if is_new => Kind::Instead,
+        Decision::Named if is_divided && !divided.any(HostCopy::is_active) => Kind::Instead,
+        // An earlier command has asked for the move.
+        Decision::AtHome if is_new && is_divided => Kind::Instead,
         Decision::Named | Decision::AtHome if is_divided => Kind::Divided,
-        Decision::Named | Decision::AtHome => Kind::Beside,
+        Decision::Named | Decision::AtHome | Decision::Renamed | Decision::Present => Kind::Beside,
+        Decision::Replica => return None,
         Decision::FromBridge => Kind::Divided,
         Decision::OneOff if own.is_some() => return None,
         Decision::OneOff => Kind::WithoutData,
         Decision::Spare => Kind::Spare,
-        _ if has_data_here => Kind::UnusedHere,
+        _ if has_data_here(planner, plan, name) => Kind::UnusedHere,
         _ if step.other_homes().all(|one| !one.is_alive) => Kind::SilentThere,
         _ if step
             .other_homes()
@@ -229,7 +281,9 @@ fn of_data(planner: &Planner<'_>, name: &str, step: &Step) -> Option<(Kind, Stri
         }
         _ => return None,
     };
-    Some((kind, step.other_hosts()))
+    let is_shared = is_global(&planner.model.services[name])
+        && is_on_file_servers(planner.model, name, step.copies.homes());
+    (kind != Kind::Beside || !is_shared).then(|| (kind, step.other_hosts()))
 }
 
 fn of_place(planner: &Planner<'_>, step: &Step) -> Option<(Kind, String)> {
@@ -318,8 +372,13 @@ impl Kind {
                  and clients use both. If that is intended, give it the label {REPLICATED_LABEL}=true"
             ),
             Self::Instead => format!(
-                "{service} is on {hosts} already, with a volume; clients change to the copy here, \
-                 which has its own data. To go back, stop it, and run there: {up}"
+                "once {service} has started, it replaces the copy on {hosts}: clients change to the \
+                 copy here, which has its own data. To go back, stop it, and run there: {up}"
+            ),
+            Self::Paused => paused_text(service, hosts),
+            Self::RenamedThere => format!(
+                "{service} stays with its data on {hosts}, where it has another name; run there: \
+                 weft compose up -d --remove-orphans. For an empty one here: {up}"
             ),
             Self::Divided => format!(
                 "{service} has other data on {hosts}, and each copy keeps its clients; to choose \

@@ -46,7 +46,8 @@ pub(super) fn up<'a>(model: &'a Model, named: &str) -> Request<'a> {
         is_named: !named.is_empty(),
         with_dependencies: true,
         on_bridges: BTreeSet::new(),
-        volumes: BTreeSet::new(),
+        leftovers: BTreeSet::new(),
+        filled: BTreeSet::new(),
     }
 }
 
@@ -90,7 +91,7 @@ fn sidecar_is_not_separated_from_its_container() {
 fn service_that_an_awaited_one_needs_starts_first() {
     let model = model();
     let placement = placed(&model, "db proxy", "web cache").unwrap();
-    let first = placement.needed_by(&model, placement.elsewhere.iter().copied());
+    let first = placement.needed_elsewhere(&model);
     assert_eq!(text(&first), "db");
     assert_eq!(
         Vec::from_iter(awaited(&model, &placement.here).into_keys()),

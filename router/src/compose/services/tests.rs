@@ -8,6 +8,7 @@ fn engine() -> EngineState {
     let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &ClusterId([1; 16])).unwrap();
     EngineState {
         volumes: BTreeSet::new(),
+        disconnected: BTreeMap::new(),
         id: String::new(),
         networks: BTreeMap::new(),
         plan,

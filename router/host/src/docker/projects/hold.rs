@@ -74,16 +74,9 @@ impl Driver {
             let inside = containers
                 .iter()
                 .filter(|c| c.networks.contains_key(&listed.name));
-            let inside = inside.map(|c| {
-                let owner = ContainerOwner {
-                    project: c.project().map(str::to_owned),
-                    service: c.service().map(str::to_owned),
-                };
-                (c.details.name.clone(), owner)
-            });
             let network = DockerNetwork {
                 cluster_name: listed.cluster_name(),
-                containers: inside.collect(),
+                containers: inside.map(|c| owner_of(c)).collect(),
                 options: listed.as_bridge().unwrap_or_default().options,
                 driver: listed.driver,
                 internal: listed.internal,
@@ -93,7 +86,11 @@ impl Driver {
         // They only add a warning, so a broken volume driver must not fail the command.
         let volumes = engine.volumes().await.unwrap_or_default();
         let view = self.core.current_view()?;
+        let disconnected = containers
+            .iter()
+            .filter(|c| c.has_left_its_network() && !c.is_one_off());
         Ok(EngineState {
+            disconnected: disconnected.map(|c| owner_of(c)).collect(),
             volumes,
             id,
             plan: view.plan,
@@ -394,6 +391,16 @@ impl Driver {
             self.disk.write(None, batch);
         }
     }
+}
+
+/// Returns a container's name with its owner.
+fn owner_of(container: &Summary) -> (String, ContainerOwner) {
+    let owner = ContainerOwner {
+        project: container.project().map(str::to_owned),
+        service: container.service().map(str::to_owned),
+        is_stopped: !container.state.is_running() && !container.is_restarting,
+    };
+    (container.details.name.clone(), owner)
 }
 
 pub(super) async fn create_bridge(

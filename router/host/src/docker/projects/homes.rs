@@ -7,11 +7,12 @@ use std::time::Instant;
 
 use weft_core::store::{Batch, Stored, Table};
 use weft_model::compose::HeldProject;
-use weft_model::objects::{Announcement, ServiceState};
+use weft_model::objects::{Announcement, ServiceState, StorageId};
 use weft_model::view::View;
 
 use super::ledger::{Facts, FoundProjects, Ledger, Project};
 use super::parts::is_in_cluster;
+use crate::docker::mounts::PROJECT_DIRECTORY_LABEL;
 use crate::docker::stored::{read_rows, replace_rows};
 use crate::engine::summary::Summary;
 
@@ -91,7 +92,12 @@ fn by_service(containers: &[Arc<Summary>], held: &BTreeMap<String, HeldProject>)
 
         found.is_on_weft |= is_in_cluster(container, held);
         found.is_running |= container.state.is_running();
-        found.is_waiting |= container.is_restarting || container.state == ServiceState::Created;
+        found.is_restarting |= container.is_restarting;
+        if container.state == ServiceState::Created {
+            found.is_created |= container.exit_code == 0;
+        } else if container.has_ever_started() && container.started > found.last_start {
+            found.last_start.clone_from(&container.started);
+        }
         found.is_replicated |= container.is_replicated();
         let parent = container
             .parent()
@@ -103,8 +109,21 @@ fn by_service(containers: &[Arc<Summary>], held: &BTreeMap<String, HeldProject>)
         }
         for mount in &container.data {
             found.storage.volumes.extend(mount.volume.clone());
-            found.storage.has_directory |= mount.volume.is_none();
+            if mount.volume.is_none() {
+                found.storage.has_directory = true;
+                found
+                    .storage
+                    .directories
+                    .insert(directory_id(container, &mount.path));
+            }
         }
     }
     projects
+}
+
+/// A project can be in another directory on each host.
+fn directory_id(container: &Summary, path: &str) -> StorageId {
+    let project = container.details.labels.get(PROJECT_DIRECTORY_LABEL);
+    let relative = project.and_then(|project| Path::new(path).strip_prefix(project).ok()?.to_str());
+    StorageId::of_directory(relative.unwrap_or(path))
 }

@@ -2,24 +2,28 @@
 //! It is stored, and the source of the host's records of homes. No I/O.
 
 mod entry;
+mod found;
+mod group;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
-use weft_model::compose::{ClaimRequest, HeldProject, VacateRequest};
+use weft_model::compose::{ClaimRequest, GlobalServices, HeldProject, VacateRequest};
 use weft_model::homes::{Copies, ProjectCopies};
 use weft_model::objects::{
-    CopyRole, CopyState, HomeEntry, ProjectFile, ProjectHomes, ServiceCopy, ServiceDefinition,
-    ServiceState,
+    CopyRole, CopyState, CopyTraits, HomeEntry, ProjectFile, ProjectHomes, ServiceCopy,
+    ServiceDefinition, ServiceState,
 };
 use weft_model::view::View;
 
-use entry::Entry;
-pub use entry::{Found, STALE_AFTER, Storage};
+use entry::{Context, Entry};
+pub use found::{Found, Storage};
 
 /// Most projects with a missing home that a host announces without having a part of them.
 const MAX_LOST_PROJECTS: usize = 32;
+/// Most volumes and directories of a copy that a host announces, so that they fit a record.
+const MAX_STORAGE_IDS: usize = 100;
 
 /// This host's containers by project and service.
 pub type FoundProjects = BTreeMap<String, BTreeMap<String, Found>>;
@@ -53,6 +57,8 @@ pub struct Ledger {
 pub struct Project {
     services: BTreeMap<String, Entry>,
     file: Vec<ServiceDefinition>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    global: GlobalServices,
 }
 
 /// Another host has a copy that the command did not know of.
@@ -183,6 +189,10 @@ impl Ledger {
 
         let project = self.open(&request.project, view, None);
         project.file.clone_from(&request.file);
+        project.global.clone_from(&request.global);
+        for (name, former) in &request.renamed {
+            project.rename(&request.project, former, name);
+        }
         for (service, claim) in request
             .claims
             .iter()
@@ -223,8 +233,11 @@ impl Ledger {
         {
             let has_rest = with_rest.contains(name) || entry.has_named_volume();
             entry.vacate(request.with_data && !has_rest);
-            if let Some(copies) = all.get(name) {
-                entry.yield_to_group(copies);
+            if request.services.contains(name)
+                && let Some(copies) = all.get(name)
+                && copies.own().is_some_and(|own| copies.has_stand_in(own))
+            {
+                entry.retire();
             }
             if request.with_data
                 && entry
@@ -306,7 +319,7 @@ impl Ledger {
             .iter()
             .filter(|(_, project)| project.has_copies());
         present
-            .flat_map(|(name, project)| ProjectFile::split(name, &project.file))
+            .flat_map(|(name, project)| project.file_parts(name))
             .collect()
     }
 }
@@ -348,6 +361,52 @@ impl Project {
         parts
     }
 
+    fn file_parts(&self, name: &str) -> Vec<ProjectFile> {
+        let mut parts = ProjectFile::split(name, &self.file);
+        for (service, entry) in &self.services {
+            let on_servers = self.global.get(service);
+            let traits = CopyTraits {
+                is_global: on_servers.is_some(),
+                is_shared: on_servers.is_some_and(|volumes| entry.storage().has_only(volumes)),
+                storage: entry.storage().ids().take(MAX_STORAGE_IDS).collect(),
+            };
+            if entry.home().is_some() && traits != CopyTraits::default() {
+                ProjectFile::add_traits(&mut parts, name, service, traits);
+            }
+        }
+        parts
+    }
+
+    /// The former name keeps its home, because other hosts may still have it in their files.
+    fn rename(&mut self, project: &str, former: &str, name: &String) {
+        let Some(former) = self.services.get_mut(former) else {
+            return;
+        };
+        former.new_name = Some(name.clone());
+
+        let former = former.clone();
+        self.entry(project, name).succeed(&former);
+    }
+
+    /// Retires the homes of former names, once their data is spare under its new name.
+    fn retire_former_names(&mut self) {
+        let spares = self.services.iter().filter(|(_, entry)| entry.is_spare());
+        let spares: BTreeSet<String> = spares.map(|(name, _)| name.clone()).collect();
+
+        for (name, entry) in &mut self.services {
+            entry
+                .new_name
+                .take_if(|_| self.file.iter().any(|one| one.name == *name));
+            if entry
+                .new_name
+                .as_ref()
+                .is_some_and(|new| spares.contains(new))
+            {
+                entry.retire();
+            }
+        }
+    }
+
     /// Adds the data of sidecars to their parents. Compose removes a sidecar first, and creates it
     /// last, so the entries count too.
     fn with_data_of_sidecars(&self, found: &BTreeMap<String, Found>) -> BTreeMap<String, Found> {
@@ -364,6 +423,15 @@ impl Project {
         {
             if let Some(parent) = all.get_mut(parent) {
                 parent.storage.add(storage);
+            }
+        }
+
+        let unstarted = found
+            .values()
+            .filter(|one| one.has_data() && one.last_start.is_empty());
+        for parent in unstarted.filter_map(|one| one.parent.as_ref()) {
+            if let Some(parent) = all.get_mut(parent) {
+                parent.awaits_sidecar = true;
             }
         }
         all
@@ -383,20 +451,31 @@ impl Project {
         let mut is_data_deleted = false;
         for (service, entry) in &mut self.services {
             let copies = all.get(service).unwrap_or(&none);
+            let context = Context {
+                copies,
+                global: self.global.get(service),
+                new_group: facts.new_group,
+            };
+
+            entry.adopt_global(context);
             if facts.found.is_none() {
                 entry.observe_nothing();
             } else {
                 match found.and_then(|services| services.get(service)) {
                     Some(found) if facts.is_moving && !found.is_on_weft => {}
-                    Some(found) => entry.observe(found, copies, facts.new_group),
+                    Some(found) => entry.observe(found, context),
                     None => is_data_deleted |= entry.observe_absence(facts.volumes),
                 }
                 entry.expire_claim(facts.now, facts.is_running);
+                entry.expire_request(copies);
+                entry.align(copies);
                 entry.yield_to_data(copies);
-                entry.retire_if_stale(copies, facts.now);
+                entry.retire_if_replaced(copies);
             }
             entry.choose(copies, facts.view, facts.now);
         }
+
+        self.retire_former_names();
 
         // That is all that the daemon sees of a plain `docker compose down -v`.
         if is_data_deleted && found.is_none() {
@@ -429,7 +508,9 @@ mod tests {
 
     #[test]
     fn stored_row_keeps_its_format() {
-        let row = include_str!("../../../../../tests/vectors/0.6.0/homes.json").trim();
+        crate::vectors::unchanged::<Project>("homes.json");
+
+        let row = include_str!("../../../../../tests/vectors/homes.json").trim();
         let project: Project = serde_json::from_str(row).unwrap();
         assert_eq!(serde_json::to_string(&project).unwrap(), row);
     }

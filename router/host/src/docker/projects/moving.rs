@@ -41,7 +41,8 @@ enum Step {
 pub(super) struct Move(Vec<Vec<Arc<Summary>>>);
 
 impl Move {
-    /// Selects the running containers in these networks, and their sidecars.
+    /// Selects the running containers in these networks, those of the project that have lost their
+    /// endpoints, and their sidecars.
     pub(super) fn of(
         networks: &BTreeSet<&str>,
         all: &[Arc<Summary>],
@@ -52,9 +53,9 @@ impl Move {
             .iter()
             .filter(|c| c.state.is_running() || c.is_restarting);
         let is_inside = |c: &Summary| {
-            c.networks
-                .keys()
-                .any(|name| networks.contains(name.as_str()))
+            let mut joined = c.networks.keys();
+            let needs_repair = c.lacks_endpoint && !c.is_temporary && c.project() == Some(project);
+            needs_repair || joined.any(|name| networks.contains(name.as_str()))
         };
         let containers: Vec<Arc<Summary>> = running
             .filter(|container| {
@@ -166,6 +167,9 @@ impl Move {
         let mut moved = Moved::default();
         for container in self.containers() {
             let Err(error) = self.start_one(engine, container, deadline).await else {
+                if container.lacks_endpoint {
+                    moved.repaired.push(container.details.name.clone());
+                }
                 continue;
             };
 

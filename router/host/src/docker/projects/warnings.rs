@@ -20,6 +20,7 @@ pub fn warnings(view: &View) -> Vec<DaemonWarning> {
             // Nobody misses lost data of a service that no host has in its file.
             if !copies.all.is_empty() || files.values().flatten().any(|one| one.name == *service) {
                 warnings.extend(of_service(project, service, copies));
+                warnings.extend(of_paused(project, service, copies));
             }
         }
         warnings.extend(of_volumes(files, project, &services));
@@ -43,15 +44,13 @@ fn of_service(project: &str, service: &str, copies: &Copies) -> Option<ProjectWa
         return Some(ProjectWarning::HomeLost { project, service });
     }
 
-    let homes = copies
-        .primaries()
-        .filter(|one| one.copy.state != CopyState::Planned && !one.copy.is_vacant());
+    let homes = copies.primaries().filter(|one| one.copy.exists());
     let groups: BTreeSet<u32> = homes.clone().map(|one| one.copy.group).collect();
     let is_divided = copies.has_data() && groups.len() > 1;
     let in_use = homes
         .clone()
         .filter(has_containers)
-        .filter(|one| one.copy.has_data);
+        .filter(|one| one.has_own_data());
     let others = copies.all.iter().filter(|one| !one.copy.is_primary());
     let unused = copies.spares();
     let spares = others
@@ -65,6 +64,15 @@ fn of_service(project: &str, service: &str, copies: &Copies) -> Option<ProjectWa
         nodes: names(homes.chain(spares)),
         spare,
         divided: is_divided,
+    })
+}
+
+fn of_paused(project: &str, service: &str, copies: &Copies) -> Option<ProjectWarning> {
+    let nodes = names(copies.paused());
+    (!nodes.is_empty()).then(|| ProjectWarning::CopyStopped {
+        project: plain(project.to_owned()),
+        service: plain(service.to_owned()),
+        nodes,
     })
 }
 

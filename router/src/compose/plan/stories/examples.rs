@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use weft_host::docker::projects::warnings;
 
-use super::world::{World, model};
+use super::file::{Mount, model};
+use super::world::World;
 use crate::compose::model::Model;
 use crate::compose::plan::{Concern, Refusal};
 
@@ -84,7 +85,7 @@ fn copies_from_before_the_upgrade_stay_in_use() {
     let mut world = World::new();
     world.inherit(0, &["db"]);
     world.inherit(1, &["db", "web"]);
-    world.settle_with(|world, host| assert_eq!(world.used_among(host, |_| true).len(), 2));
+    world.settle_with(|world, host| assert_eq!(world.servers_among(host, |_| true).len(), 2));
 
     world.down(0);
     world.pass_time();
@@ -223,10 +224,20 @@ fn copy_that_was_removed_before_the_upgrade_stays_unused() {
 #[test]
 fn renamed_database_does_not_start_empty_in_silence() {
     let (world, _) = shop();
-    let renamed = model(json!({"pg": {"volumes": volume()}, "web": {}, "cron": {}}));
-    for (host, asks) in [(0, false), (1, true)] {
-        let concerns = world.plan(host, &renamed, "").unwrap().concerns;
-        assert_eq!(concerns.iter().any(Concern::needs_consent), asks);
+    let file = |source| {
+        let volumes = json!([{"type": "volume", "source": source}]);
+        model(json!({"pg": {"volumes": volumes}, "web": {}, "cron": {}}))
+    };
+    for (source, host, named, starts, asks) in [
+        ("data", 0, "", true, false),
+        ("data", 1, "", false, false),
+        ("data", 1, "pg", true, true),
+        ("other", 1, "", true, true),
+    ] {
+        let renamed = file(source);
+        let plan = world.plan(host, &renamed, named).unwrap();
+        assert_eq!(plan.here.iter().any(|name| *name == "pg"), starts);
+        assert_eq!(plan.concerns.iter().any(Concern::needs_consent), asks);
     }
 }
 
@@ -258,14 +269,14 @@ fn service_that_has_moved_without_data_keeps_its_clients_when_it_gets_a_volume()
     for (deploy, is_first_host_off) in [(json!({}), false), (json!({}), true), (on("== h1"), false)]
     {
         let mut world = World::new();
-        world.has_volume = false;
+        world.mount = Mount::None;
         world.up(0, &model(json!({"db": {}})), "");
         world.down(0);
         world.settle();
         world.up(1, &model(json!({"db": {"deploy": deploy}})), "");
 
         world.hosts[0].is_off = is_first_host_off;
-        world.has_volume = true;
+        world.mount = Mount::Volume;
         let model = model(json!({"db": {"volumes": volume(), "deploy": deploy}}));
         assert_eq!(world.up(1, &model, ""), ("db".to_owned(), String::new()));
         assert_eq!(status(&world), "");
@@ -283,7 +294,7 @@ fn service_that_has_moved_without_data_keeps_its_clients_when_it_gets_a_volume()
 fn external_volume_of_a_plugin_keeps_its_home_through_down_v() {
     let (mut world, model) = shop();
     world.down(0);
-    world.vacate(0);
+    world.vacate(0, None);
     world.settle();
     assert_eq!(world.up(1, &model, "").0, "cron web");
 }
@@ -291,12 +302,12 @@ fn external_volume_of_a_plugin_keeps_its_home_through_down_v() {
 #[test]
 fn abandoned_move_brings_no_empty_database_beside_the_only_copy() {
     let (mut world, model) = shop();
-    world.hosts[0].containers.insert("db".to_owned(), false);
+    world.hosts[0].stop();
     world.settle();
     world.up(1, &model, "db");
     world.hosts[1].data = None;
     world.down(1);
-    world.vacate(1);
+    world.vacate(1, None);
     world.start(0, "db");
     world.settle();
 
@@ -317,4 +328,77 @@ fn silent_home_is_not_reported_as_stopped() {
     world.hosts[0].is_off = true;
     let (_, warned) = world.up(1, &model, "");
     assert!(warned.contains("h0, which does not answer"), "{warned}");
+}
+
+#[test]
+fn global_copy_from_before_the_upgrade_keeps_its_clients_when_another_gets_a_volume() {
+    for is_off in [false, true] {
+        let mut world = World::new();
+        world.mount = Mount::None;
+        // 0.6.0 has stored global copies like these.
+        for host in [0, 1] {
+            world.up(host, &model(json!({"db": {}})), "");
+        }
+
+        world.hosts[1].is_off = is_off;
+        world.mount = Mount::OfImage;
+        world.up(0, &model(json!({"db": {"deploy": {"mode": "global"}}})), "");
+        world.hosts[1].is_off = false;
+        world.settle();
+        assert_eq!(world.servers_of(2), [0, 1].into());
+    }
+}
+
+#[test]
+fn global_mode_gives_no_clients_to_a_copy_that_is_spare_already() {
+    let mut world = World::new();
+    world.mount = Mount::None;
+    let plain = model(json!({"db": {}}));
+    world.up(0, &plain, "");
+    world.up(1, &plain, "");
+    world.mount = Mount::OfImage;
+    world.up(0, &plain, "");
+
+    let global = model(json!({"db": {"deploy": {"mode": "global"}}}));
+    for host in 0..3 {
+        world.up(host, &global, "");
+        assert_eq!(world.servers_of(3), [0].into());
+    }
+    let advice = status(&world);
+    assert!(
+        advice.contains("up -d db") && advice.contains("weft.replicated"),
+        "{advice}"
+    );
+}
+
+#[test]
+fn named_job_replaces_its_home_although_no_pass_sees_it_run() {
+    let (mut world, model) = shop();
+    world.hosts[0].stop();
+    world.settle();
+
+    let plan = world.plan(1, &model, "db").unwrap();
+    assert!(world.claim(1, &plan));
+    world.start(1, "db");
+    world.hosts[1].stop();
+    world.settle();
+    assert!(status(&world).contains("a spare copy on h0"));
+}
+
+#[test]
+fn service_that_shares_a_directory_with_a_dropped_one_is_not_its_new_name() {
+    let logs = json!({"volumes": [{"type": "bind", "source": "/srv/shop/logs"}]});
+    let mut world = World::new();
+    world.mount = Mount::LogDirectory;
+    world.up(
+        0,
+        &model(json!({"db": logs, "web": logs, "cron": {}})),
+        "db cron",
+    );
+
+    let dropped = model(json!({"web": logs, "cron": {}}));
+    assert_eq!(world.up(1, &dropped, "").0, "cron web");
+    assert_eq!(world.up(0, &dropped, "").0, "cron");
+    let added = model(json!({"web": logs, "search": logs}));
+    assert_eq!(world.up(1, &added, "").0, "search web");
 }

@@ -1,34 +1,27 @@
 //! Hosts with a fake engine, and with the real plan, ledger and view.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
-use weft_host::docker::projects::ledger::{Facts, Found, Ledger, STALE_AFTER, Storage};
+use serde_json::json;
+use weft_host::docker::projects::ledger::{Facts, Found, Ledger, Storage};
 use weft_host::docker::projects::project_state;
 use weft_model::compose::{ClaimRequest, HeldProject, VacateRequest};
 use weft_model::objects::{
     Endpoint, Liveness, Member, ProjectFile, ProjectHomes, ProjectPart, ProjectService,
-    SERVICE_TAG_LABEL, ServiceState, service_tag,
+    SERVICE_TAG_LABEL, ServiceState, StorageId, service_tag,
 };
 use weft_model::view::View;
 use weft_model::{AddressPlan, ClusterId, EndpointId, Generation, NodeId, PeerNumber};
 
+use super::file::{Mount, PROJECT, SUBJECTS};
 use crate::compose::model::Model;
 use crate::compose::plan::tests::up;
 use crate::compose::plan::{Plan, Refusal, Request};
 
 pub(super) const HOSTS: usize = 4;
-const PROJECT: &str = "shop";
-
-pub(super) fn model(services: Value) -> Model {
-    Model::parse(
-        json!({"name": PROJECT, "services": services})
-            .to_string()
-            .as_bytes(),
-    )
-    .unwrap()
-}
+/// The data that all hosts see on the file server.
+const ON_FILE_SERVER: u32 = 1;
 
 #[derive(Clone, Default, PartialEq)]
 struct Records {
@@ -38,17 +31,26 @@ struct Records {
     parts: Vec<ProjectPart>,
 }
 
-/// Only the service `db` has data.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Container {
+    is_running: bool,
+    /// Time of the last start.
+    started: Option<u32>,
+    mount: Mount,
+}
+
 #[derive(Default)]
 pub(super) struct Host {
     ledger: Ledger,
     /// The last records that it has of each host.
     known: [Records; HOSTS],
     pub(super) is_held: bool,
-    /// Whether each service's container runs.
-    pub(super) containers: BTreeMap<String, bool>,
-    /// Identifies the content of the volume of `db`.
+    pub(super) containers: BTreeMap<String, Container>,
+    pub(super) had_containers: bool,
+    /// Identifies the content of the subject's volume or directory.
     pub(super) data: Option<u32>,
+    /// The place of `data`.
+    pub(super) mount: Mount,
     /// Hosts reach only those on their side.
     pub(super) side: usize,
     pub(super) is_off: bool,
@@ -59,8 +61,9 @@ pub(super) struct Host {
 
 pub(super) struct World {
     pub(super) hosts: [Host; HOSTS],
-    /// New containers of `db` get a volume.
-    pub(super) has_volume: bool,
+    pub(super) subject: &'static str,
+    /// The mount of the subject's new containers.
+    pub(super) mount: Mount,
     /// The order in which the hosts' records arrive.
     pub(super) order: Vec<usize>,
     now: Instant,
@@ -71,28 +74,77 @@ fn node(host: usize) -> NodeId {
     NodeId([host as u8 + 1; 32])
 }
 
+fn storage(mount: Mount) -> Storage {
+    let mut storage = Storage::default();
+    match mount {
+        Mount::None => {}
+        Mount::Volume => storage.volumes = ["shop_data".to_owned()].into(),
+        Mount::FileServer => storage.volumes = ["shop_nfs".to_owned()].into(),
+        Mount::OfImage => storage.volumes = ["a".repeat(64)].into(),
+        Mount::LogDirectory => {
+            storage.has_directory = true;
+            storage.directories = [StorageId::of_directory("logs")].into();
+        }
+    }
+    storage
+}
+
+impl Container {
+    fn found(&self) -> Found {
+        Found {
+            is_on_weft: true,
+            is_running: self.is_running,
+            is_created: self.started.is_none(),
+            last_start: self
+                .started
+                .map(|at| format!("{at:010}"))
+                .unwrap_or_default(),
+            storage: storage(self.mount),
+            ..Found::default()
+        }
+    }
+
+    fn state(&self) -> ServiceState {
+        match self.started {
+            _ if self.is_running => ServiceState::Running,
+            Some(_) => ServiceState::Exited(0),
+            None => ServiceState::Created,
+        }
+    }
+}
+
 impl Host {
-    pub(super) fn runs_db(&self) -> bool {
-        self.containers.get("db") == Some(&true)
+    pub(super) fn runs(&self, service: &str) -> bool {
+        self.containers
+            .get(service)
+            .is_some_and(|one| one.is_running)
+    }
+
+    pub(super) fn stop(&mut self) {
+        self.containers
+            .values_mut()
+            .for_each(|one| one.is_running = false);
     }
 
     pub(super) fn restart_daemon(&mut self) {
         self.ledger = Ledger::restore(serde_json::from_value(json!(self.ledger.rows())).unwrap());
     }
 
-    fn parts(&self) -> Vec<ProjectPart> {
-        let states = [ServiceState::Exited(0), ServiceState::Running];
-        let mut all = BTreeMap::from_iter(self.data.map(|_| ("db", ServiceState::Removed)));
+    fn parts(&self, subject: &str) -> Vec<ProjectPart> {
+        let mut all = BTreeMap::from_iter(self.data.map(|_| (subject, ServiceState::Removed)));
         all.extend(
             self.containers
                 .iter()
-                .map(|(name, runs)| (&**name, states[usize::from(*runs)])),
+                .map(|(name, one)| (&**name, one.state())),
         );
         let services = all.into_iter().map(|(name, state)| ProjectService {
             name: name.to_owned(),
             aliases: Vec::new(),
             state,
-            has_volume: name == "db" && self.data.is_some() && state != ServiceState::Removed,
+            has_volume: self
+                .containers
+                .get(name)
+                .is_some_and(|one| one.mount != Mount::None),
         });
         if self.is_held {
             ProjectPart::split(PROJECT, [], services)
@@ -106,7 +158,8 @@ impl World {
     pub(super) fn new() -> Self {
         Self {
             hosts: Default::default(),
-            has_volume: true,
+            subject: SUBJECTS[0],
+            mount: Mount::Volume,
             order: (0..HOSTS).collect(),
             now: Instant::now(),
             counter: 0,
@@ -160,22 +213,32 @@ impl World {
         self.hosts[me].known[other] == self.hosts[other].known[other]
     }
 
-    /// Returns the data that the clients of a host get. A host writes the records of its endpoints
-    /// before its next pass.
+    /// Returns the data that the clients of a host get.
     pub(super) fn used_by(&self, me: usize) -> BTreeSet<u32> {
-        self.used_among(me, |other| self.is_up_to_date(me, other))
+        let servers = self.servers_of(me).into_iter();
+        servers.filter_map(|at| self.hosts[at].data).collect()
+    }
+
+    /// Returns the hosts whose subject the clients of a host get. A host writes the records of its
+    /// endpoints before its next pass.
+    pub(super) fn servers_of(&self, me: usize) -> BTreeSet<usize> {
+        self.servers_among(me, |other| self.is_up_to_date(me, other))
     }
 
     /// `is_known` selects the hosts whose endpoints have arrived.
-    pub(super) fn used_among(&self, me: usize, is_known: impl Fn(usize) -> bool) -> BTreeSet<u32> {
+    pub(super) fn servers_among(
+        &self,
+        me: usize,
+        is_known: impl Fn(usize) -> bool,
+    ) -> BTreeSet<usize> {
         let mut view = self.view(me);
         for (at, host) in self.hosts.iter().enumerate() {
-            if host.runs_db() && self.reaches(me, at) && is_known(at) {
-                let mut endpoint =
-                    Endpoint::new(EndpointId([0; 8]), node(at), host.data.unwrap().into());
-                endpoint
-                    .labels
-                    .insert(SERVICE_TAG_LABEL.to_owned(), service_tag(PROJECT, "db"));
+            if host.runs(self.subject) && self.reaches(me, at) && is_known(at) {
+                let mut endpoint = Endpoint::new(EndpointId([0; 8]), node(at), (at as u32).into());
+                endpoint.labels.insert(
+                    SERVICE_TAG_LABEL.to_owned(),
+                    service_tag(PROJECT, self.subject),
+                );
                 view.endpoints.push(endpoint);
             }
         }
@@ -183,7 +246,7 @@ impl World {
         view.endpoints
             .iter()
             .filter(|e| !e.is_spare)
-            .map(|e| e.ip.into())
+            .map(|e| e.ip.to_bits() as usize)
             .collect()
     }
 
@@ -205,24 +268,11 @@ impl World {
             return false;
         }
 
-        let volume = |exists: bool| BTreeSet::from_iter(exists.then(|| "data".to_owned()));
-        let services = host.containers.iter().map(|(name, &is_running)| {
-            let storage = Storage {
-                volumes: volume(name == "db" && host.data.is_some()),
-                has_directory: false,
-            };
-            (
-                name.clone(),
-                Found {
-                    is_on_weft: true,
-                    is_running,
-                    is_waiting: false,
-                    parent: None,
-                    is_replicated: false,
-                    storage,
-                },
-            )
-        });
+        let volumes = storage(host.data.map_or(Mount::None, |_| host.mount)).volumes;
+        let services = host
+            .containers
+            .iter()
+            .map(|(name, one)| (name.clone(), one.found()));
         let mut found = BTreeMap::from([(PROJECT.to_owned(), BTreeMap::from_iter(services))]);
         found.retain(|_, services| !services.is_empty());
         let held = BTreeMap::from_iter(
@@ -234,7 +284,7 @@ impl World {
             held: &held,
             found: (!host.is_engine_away).then_some(&found),
             is_moving: false,
-            volumes: Some(&volume(host.data.is_some())),
+            volumes: Some(&volumes),
             is_running: &|_| false,
             now: self.now,
             new_group,
@@ -244,7 +294,7 @@ impl World {
             version: host.known[me].version,
             homes: host.ledger.homes(&view, &held, None),
             files: host.ledger.files(),
-            parts: host.parts(),
+            parts: host.parts(self.subject),
         };
         let has_changed = records != host.known[me];
         records.version += u32::from(has_changed);
@@ -262,18 +312,23 @@ impl World {
 
     /// Runs all daemons until nothing changes. `check` gets each host whose view has changed.
     pub(super) fn settle_with(&mut self, mut check: impl FnMut(&Self, usize)) {
+        let mut is_due = [true; HOSTS];
         for _ in 0..10 {
             let mut has_changed = false;
-            for host in 0..HOSTS {
+            for (host, is_due) in is_due.iter_mut().enumerate() {
                 for other in self.order.clone() {
                     if let Some(records) = self.newer_records(host, other) {
                         self.hosts[host].known[other] = records;
                         check(self, host);
-                        has_changed |= self.pass(host);
+                        *is_due = self.pass(host);
+                        has_changed = true;
                     }
                 }
-                check(self, host);
-                has_changed |= self.pass(host);
+                if *is_due {
+                    check(self, host);
+                    *is_due = self.pass(host);
+                    has_changed |= *is_due;
+                }
             }
             if !has_changed {
                 return;
@@ -287,23 +342,61 @@ impl World {
     }
 
     pub(super) fn pass_time(&mut self) {
-        self.now += STALE_AFTER;
+        self.now += Duration::from_secs(60);
     }
 
     /// Gives a host containers and records as 0.5.0 has left them.
     pub(super) fn inherit(&mut self, me: usize, services: &[&str]) {
         self.hosts[me].is_held = true;
         services.iter().for_each(|name| self.start(me, name));
-        self.hosts[me].known[me].parts = self.hosts[me].parts();
+        self.hosts[me].known[me].parts = self.hosts[me].parts(self.subject);
         (0..HOSTS).for_each(|host| self.receive(host));
     }
 
-    pub(super) fn start(&mut self, me: usize, service: &str) {
+    /// Creates a service's container, unless it has an up-to-date one.
+    pub(super) fn create(&mut self, me: usize, service: &str) {
         let empty = self.number();
-        self.hosts[me].containers.insert(service.to_owned(), true);
-        if service == "db" && self.has_volume {
-            self.hosts[me].data.get_or_insert(empty);
+        let mount = if service == self.subject {
+            self.mount
+        } else {
+            Mount::None
+        };
+        let host = &mut self.hosts[me];
+        host.had_containers = true;
+        if host
+            .containers
+            .get(service)
+            .is_none_or(|one| one.mount != mount)
+        {
+            let container = Container {
+                mount,
+                ..Container::default()
+            };
+            host.containers.insert(service.to_owned(), container);
         }
+
+        if mount != Mount::None {
+            host.mount = mount;
+            host.data.get_or_insert(if mount == Mount::FileServer {
+                ON_FILE_SERVER
+            } else {
+                empty
+            });
+        }
+    }
+
+    /// Starts a service's container, if it has one.
+    pub(super) fn resume(&mut self, me: usize, service: &str) {
+        self.counter += 1;
+        if let Some(container) = self.hosts[me].containers.get_mut(service) {
+            container.is_running = true;
+            container.started = Some(self.counter);
+        }
+    }
+
+    pub(super) fn start(&mut self, me: usize, service: &str) {
+        self.create(me, service);
+        self.resume(me, service);
     }
 
     pub(super) fn plan<'a>(
@@ -330,6 +423,8 @@ impl World {
             project: PROJECT.to_owned(),
             claims: plan.claims.clone(),
             file: plan.file.clone(),
+            global: plan.global.clone(),
+            renamed: plan.renamed(),
             pid: 1,
         };
         let view = self.view(me);
@@ -369,15 +464,18 @@ impl World {
         self.hosts[me].ledger.release(PROJECT, &view);
     }
 
-    pub(super) fn vacate(&mut self, me: usize) {
+    /// The daemon's part of `weft compose down -v`, or of `weft compose rm` with a service.
+    pub(super) fn vacate(&mut self, me: usize, service: Option<&str>) {
         let request = VacateRequest {
             project: PROJECT.to_owned(),
-            services: BTreeSet::new(),
-            with_data: true,
+            services: service.map(str::to_owned).into_iter().collect(),
+            with_data: service.is_none(),
         };
         let view = self.view(me);
-        self.hosts[me]
-            .ledger
-            .vacate(&request, &view, &BTreeSet::new());
+        let host = &mut self.hosts[me];
+        let has_directory = host.data.is_some() && host.mount == Mount::LogDirectory;
+        let with_rest = has_directory.then(|| self.subject.to_owned());
+        host.ledger
+            .vacate(&request, &view, &with_rest.into_iter().collect());
     }
 }

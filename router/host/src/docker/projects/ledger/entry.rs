@@ -9,52 +9,15 @@ use weft_model::homes::{Copies, HostCopy};
 use weft_model::objects::{CopyRole, CopyState, ServiceCopy, UsedGroup};
 use weft_model::view::View;
 
+use super::found::{Found, Storage};
+use super::group::{Group, highest_rival};
 use crate::engine::summary::is_anonymous;
 
-/// How long a copy can be stopped while clients write to another one of its group. A restart takes
-/// less.
-pub const STALE_AFTER: Duration = Duration::from_secs(5);
 /// How long clients wait for the record of the copy that has made theirs spare. The records of two
 /// hosts arrive in any order.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a claim outlasts its command. The engine's events can arrive after the command's end.
 const CLAIM_GRACE: Duration = Duration::from_secs(2);
-
-/// The containers that this host has of a service.
-#[derive(Clone, Debug, Default)]
-pub struct Found {
-    /// They are in one of weft's networks, or their project is held.
-    pub is_on_weft: bool,
-    pub is_running: bool,
-    /// As in [`CopyState::Waiting`].
-    pub is_waiting: bool,
-    pub is_replicated: bool,
-    pub storage: Storage,
-    /// The service whose network namespace they share.
-    pub parent: Option<String>,
-}
-
-/// The places in which containers store data.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Storage {
-    /// Names of the engine's volumes.
-    pub volumes: BTreeSet<String>,
-    /// A directory that seems deleted can be on a disk that is not mounted yet. So only a command
-    /// ends the home of such data.
-    pub has_directory: bool,
-}
-
-impl Storage {
-    pub(super) fn add(&mut self, other: &Self) {
-        self.volumes.extend(other.volumes.iter().cloned());
-        self.has_directory |= other.has_directory;
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.volumes.is_empty() && !self.has_directory
-    }
-}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -64,13 +27,20 @@ pub(super) struct Entry {
     copy: Option<ServiceCopy>,
     storage: Storage,
     parent: Option<String>,
+    /// The name that the service has got in the file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) new_name: Option<String>,
     claim: Option<PendingClaim>,
+    /// The copy that an ended command has asked for, while its containers wait for their start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request: Option<ServiceCopy>,
     used: Option<UsedGroup>,
     /// The highest rank that other groups had while this host's clients were using theirs. Only a
     /// later request takes these clients over, so that a mere restart does not.
     withstood: u32,
+    /// [`Found::last_start`] of the previous update. A job can start and end between two updates.
     #[serde(skip)]
-    outdated_since: Option<Instant>,
+    last_start: Option<String>,
     /// When the copy of this host's clients became spare, while its successor is unknown.
     #[serde(skip)]
     abandoned_since: Option<Instant>,
@@ -85,16 +55,15 @@ struct PendingClaim {
     ended: Option<Instant>,
 }
 
-/// Returns the other hosts' homes of a service with data. The view of this host's copy can be old.
-fn other_homes(copies: &Copies) -> impl Iterator<Item = &HostCopy> + Clone {
-    copies.primaries().filter(|one| !one.local)
-}
-
-/// Returns the highest rank of the existing homes outside of a group.
-fn highest_rival(copies: &Copies, group: u32) -> u32 {
-    let all = other_homes(copies).map(|one| one.copy);
-    let rivals = all.filter(|copy| copy.group != group && copy.state != CopyState::Planned);
-    rivals.map(|copy| copy.rank).max().unwrap_or(0)
+/// What an update knows about a service besides this host's containers.
+#[derive(Clone, Copy)]
+pub(super) struct Context<'a> {
+    /// This host's own copy can be outdated in there.
+    pub(super) copies: &'a Copies,
+    /// Its volumes on file servers, if this host's file has `mode: global`.
+    pub(super) global: Option<&'a BTreeSet<String>>,
+    /// A number that no group of the service has.
+    pub(super) new_group: u32,
 }
 
 impl Entry {
@@ -113,12 +82,21 @@ impl Entry {
         self.used
     }
 
+    pub(super) fn storage(&self) -> &Storage {
+        &self.storage
+    }
+
+    pub(super) fn is_spare(&self) -> bool {
+        self.announced()
+            .is_some_and(|own| own.role == CopyRole::Spare)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.announced().is_none() && self.used.is_none()
     }
 
     pub(super) fn has_timer(&self) -> bool {
-        self.claim.is_some() || self.outdated_since.is_some() || self.abandoned_since.is_some()
+        self.claim.is_some() || self.abandoned_since.is_some()
     }
 
     pub(super) fn has_volumes(&self) -> bool {
@@ -151,8 +129,22 @@ impl Entry {
     }
 
     pub(super) fn announced(&self) -> Option<ServiceCopy> {
-        let claimed = self.claim.as_ref().map(|claim| claim.copy);
-        self.home().or(claimed).or(self.copy)
+        self.home().or(self.claimed()).or(self.copy)
+    }
+
+    fn claimed(&self) -> Option<ServiceCopy> {
+        self.claim.as_ref().map(|claim| claim.copy).or(self.request)
+    }
+
+    /// Whether the command that has made the claim still runs.
+    fn has_command(&self) -> bool {
+        self.claim
+            .as_ref()
+            .is_some_and(|claim| claim.ended.is_none())
+    }
+
+    fn primary(&self) -> Option<ServiceCopy> {
+        self.copy.filter(ServiceCopy::is_primary)
     }
 
     /// Accepts a copy that existed before this entry.
@@ -164,22 +156,39 @@ impl Entry {
         }
     }
 
+    /// Continues the home of the service's former name.
+    pub(super) fn succeed(&mut self, former: &Self) {
+        if self.home().is_none()
+            && let Some(home) = former.home()
+        {
+            let state = self.copy.map_or(CopyState::Removed, |own| own.state);
+            self.copy = Some(ServiceCopy { state, ..home });
+            self.storage.clone_from(&former.storage);
+            self.withstood = former.withstood;
+        }
+    }
+
     /// `new_group` is a number that no copy of the service has.
     pub(super) fn claim(&mut self, claim: &Claim, pid: u32, copies: &Copies, new_group: u32) {
-        let (role, (group, rank)) = match (claim.role, self.announced()) {
-            (CopyRole::Requested, _) => (claim.role, self.requested_place(copies, new_group)),
+        let (role, group) = match (claim.role, self.announced()) {
+            (CopyRole::Requested, _) => {
+                let group = Group::requested(self.primary(), self.used, copies, new_group);
+                (claim.role, group)
+            }
             // Another command on this host was faster.
-            (_, Some(own)) if own.role != CopyRole::Spare => (own.role, (own.group, own.rank)),
-            (role, _) => (role, (new_group, 0)),
+            (_, Some(own)) if own.role != CopyRole::Spare => (own.role, Group::of(&own)),
+            (role, _) => (role, Group::first(new_group)),
         };
         let copy = ServiceCopy {
             role,
             state: CopyState::Planned,
             has_data: claim.has_data,
-            group,
-            rank,
+            group: group.id,
+            rank: group.rank,
         };
-        self.withstood = highest_rival(copies, group);
+
+        self.withstood = highest_rival(copies, group.id);
+        self.request = None;
         self.claim = Some(PendingClaim {
             copy,
             pid,
@@ -187,55 +196,133 @@ impl Entry {
         });
     }
 
-    /// Returns group and rank of a copy that a user asks for.
-    fn requested_place(&self, copies: &Copies, new_group: u32) -> (u32, u32) {
-        let of_homes = other_homes(copies).map(|one| (one.copy.group, one.copy.rank));
-        let uses = copies.uses.iter().map(|one| one.used).chain(self.used);
-        let mut known = of_homes.chain(uses.map(|used| (used.group, used.rank)));
-        let highest = known.clone().map(|(_, rank)| rank).max();
-        let next_rank = highest.map_or(0, |rank| rank.saturating_add(1));
-
-        // People name the services of a host at each `up`. That is a choice only against a group
-        // that they have stopped or lost.
-        if let Some(own) = self.announced().filter(ServiceCopy::is_primary) {
-            let works =
-                |group| other_homes(copies).any(|one| one.copy.group == group && one.is_active());
-            let is_choice = known.any(|(group, _)| group != own.group && !works(group));
-            let raised = next_rank.max(own.rank.saturating_add(1));
-            return (own.group, if is_choice { raised } else { own.rank });
-        }
-
-        // Beside a copy that works, the user adds one. Otherwise the new copy replaces it.
-        let beside = other_homes(copies).find(|one| {
-            let is_coming = one.is_alive && one.copy.state == CopyState::Planned;
-            let is_used = self.used.is_none_or(|used| used.group == one.copy.group);
-            is_used && (one.is_active() || is_coming || !one.copy.has_data)
-        });
-        (beside.map_or(new_group, |one| one.copy.group), next_rank)
-    }
-
     pub(super) fn expire_claim(&mut self, now: Instant, is_running: impl Fn(u32) -> bool) {
         if let Some(claim) = &mut self.claim
             && !is_running(claim.pid)
             && now - *claim.ended.get_or_insert(now) >= CLAIM_GRACE
         {
+            // After `create` or a failed start, any command can start the containers.
+            self.request = Some(claim.copy).filter(|copy| copy.role == CopyRole::Requested);
             self.claim = None;
         }
     }
 
+    /// Ends a request whose containers are gone, or that the user has given up for another copy.
+    pub(super) fn expire_request(&mut self, copies: &Copies) {
+        let Some(request) = self.request else {
+            return;
+        };
+        let is_waiting = self
+            .copy
+            .is_some_and(|own| !own.is_primary() && own.state != CopyState::Removed);
+
+        let mut others = copies.other_primaries().filter(|one| one.copy.exists());
+        let is_move = others.clone().all(|one| one.copy.group != request.group);
+        let is_given_up =
+            (is_move && others.any(HostCopy::is_running)) || self.is_outranked(&request, copies);
+        if !is_waiting || (is_given_up && copies.has_data()) {
+            self.request = None;
+        }
+    }
+
+    fn is_outranked(&self, own: &ServiceCopy, copies: &Copies) -> bool {
+        highest_rival(copies, own.group) > own.rank.max(self.withstood)
+    }
+
+    /// Counts a copy of a global service as asked for, if it has had clients so far.
+    pub(super) fn adopt_global(&mut self, context: Context<'_>) {
+        // Another host's file tells it before that host's new containers bring data.
+        let mut others = context.copies.other_primaries();
+        let is_global = context.global.is_some() || others.any(|one| one.traits.is_global);
+        if is_global
+            && self.used.is_none()
+            && let Some(own) = &mut self.copy
+            && !own.is_primary()
+            && !own.has_data
+        {
+            own.role = CopyRole::Requested;
+            Group::in_use(None, context.copies, context.new_group).assign_to(own);
+        }
+    }
+
     /// Updates the copy from the containers of the service.
-    pub(super) fn observe(&mut self, found: &Found, copies: &Copies, new_group: u32) {
+    pub(super) fn observe(&mut self, found: &Found, context: Context<'_>) {
         if !found.is_on_weft {
             self.copy = None;
             return;
         }
 
-        let has_data = !found.storage.is_empty() && !found.is_replicated;
-        let known = self.claim.as_ref().map(|claim| claim.copy).or(self.copy);
-        let is_taken = other_homes(copies).next().is_some() || copies.is_lost();
-        let role = match known.map(|copy| copy.role) {
+        let previous = self.last_start.replace(found.last_start.clone());
+        let has_run = found.is_running
+            || found.is_restarting
+            || previous.is_some_and(|previous| found.last_start > previous);
+        let has_started = has_run && !found.awaits_sidecar;
+
+        let copies = context.copies;
+        let is_contested = copies
+            .other_primaries()
+            .any(|one| one.copy.state != CopyState::Planned)
+            || copies.is_lost();
+        // A copy that never ran replaces nothing.
+        let claimed = self.claimed().filter(|claimed| match claimed.role {
+            CopyRole::Requested => has_started || !is_contested,
+            _ => self.primary().is_none(),
+        });
+
+        let known = claimed.or(self.copy);
+        let role = self.role(known.map(|copy| copy.role), found, context);
+        // A copy that becomes a home by itself must not displace one that a user has asked for.
+        let mut others = copies.other_primaries();
+        let joins = role == CopyRole::Requested
+            || (role == CopyRole::First && others.any(|one| one.copy.role == CopyRole::Requested));
+        let group = match known {
+            Some(known) if known.role == role || known.is_primary() => Group::of(&known),
+            _ if joins => Group::in_use(self.used, copies, context.new_group),
+            _ => Group::first(context.new_group),
+        };
+
+        // An `up` that fails at another service leaves containers that have never started. The user
+        // can replace them like stopped ones.
+        let is_new = self.copy.is_none_or(|own| own.state == CopyState::Waiting);
+        let is_expected = is_new && (self.has_command() || role == CopyRole::Requested);
+        let state = if found.is_running {
+            CopyState::Running
+        } else if found.is_restarting || (found.is_created && is_expected) {
+            CopyState::Waiting
+        } else {
+            CopyState::Stopped
+        };
+
+        if has_started {
+            self.claim = None;
+            self.request = None;
+        }
+        self.storage.clone_from(&found.storage);
+        self.parent.clone_from(&found.parent);
+        self.copy = Some(ServiceCopy {
+            role,
+            state,
+            has_data: found.has_data(),
+            group: group.id,
+            rank: group.rank,
+        });
+    }
+
+    /// Returns the role of containers whose claim or earlier copy has the role `known`.
+    fn role(&self, known: Option<CopyRole>, found: &Found, context: Context<'_>) -> CopyRole {
+        let copies = context.copies;
+        let has_data = found.has_data();
+        let is_taken = copies.other_primaries().next().is_some() || copies.is_lost();
+        let is_global_without_own_data = context
+            .global
+            .is_some_and(|on_servers| found.storage.has_only(on_servers));
+
+        match known {
             _ if found.is_replicated => CopyRole::Requested,
             Some(role @ (CopyRole::First | CopyRole::Requested)) => role,
+            Some(CopyRole::Replica) if is_global_without_own_data && self.claim.is_some() => {
+                CopyRole::Requested
+            }
             _ if has_data && self.copy.is_some_and(|own| copies.is_last_in_use(&own)) => {
                 CopyRole::First
             }
@@ -244,35 +331,42 @@ impl Entry {
             _ if !is_taken => CopyRole::First,
             Some(CopyRole::Replica) if !has_data => CopyRole::Replica,
             _ => CopyRole::Spare,
-        };
-        let (group, rank) = match known {
-            Some(known) if known.role == role => (known.group, known.rank),
-            _ if role == CopyRole::Requested => self.requested_place(copies, new_group),
-            _ => (new_group, 0),
-        };
-
-        let state = match (found.is_running, found.is_waiting) {
-            (true, _) => CopyState::Running,
-            (false, true) => CopyState::Waiting,
-            (false, false) => CopyState::Stopped,
-        };
-        if state.is_active() {
-            self.claim = None;
         }
-        self.storage.clone_from(&found.storage);
-        self.parent.clone_from(&found.parent);
-        self.copy = Some(ServiceCopy {
-            role,
-            state,
-            has_data,
-            group,
-            rank,
-        });
+    }
+
+    /// Keeps a home in one group with the copies that clients use beside it.
+    pub(super) fn align(&mut self, copies: &Copies) {
+        let Some(own) = self.copy.as_mut().filter(|own| own.is_primary()) else {
+            return;
+        };
+        // Without data, clients use all running copies. They must keep them if data is added.
+        let joins_all = own.state == CopyState::Running && !own.has_data && !copies.has_data();
+        let others = copies.other_primaries().map(|one| one.copy);
+        let others = others.filter(|copy| copy.state != CopyState::Planned);
+
+        // Of two copies that no user has asked for, only one may get data.
+        let is_twin = |copy: &ServiceCopy| {
+            own.role == CopyRole::First && copy.role == CopyRole::First && copy.group != own.group
+        };
+        let mut twins = others.clone().filter(is_twin);
+        if joins_all
+            && twins.any(|twin| twin.state.is_active() && Group::of(&twin) > Group::of(own))
+        {
+            own.role = CopyRole::Replica;
+            return;
+        }
+
+        let beside = others.filter(|copy| copy.group == own.group || (joins_all && !is_twin(copy)));
+        let highest = beside
+            .map(|copy| Group::of(&copy))
+            .fold(Group::of(own), Ord::max);
+        highest.assign_to(own);
     }
 
     /// Updates a copy without containers. Returns whether its last volume has just been deleted.
     /// `volumes` are all that the engine has, if they are known.
     pub(super) fn observe_absence(&mut self, volumes: Option<&BTreeSet<String>>) -> bool {
+        self.last_start = Some(String::new());
         let Some(copy) = &mut self.copy else {
             return false;
         };
@@ -291,7 +385,6 @@ impl Entry {
 
     /// Updates the copy while the engine does not answer.
     pub(super) fn observe_nothing(&mut self) {
-        self.outdated_since = None;
         if let Some(copy) = &mut self.copy
             && copy.state.is_active()
         {
@@ -305,24 +398,24 @@ impl Entry {
             .take_if(|copy| copy.state == CopyState::Removed && (with_data || !copy.has_data));
     }
 
-    /// Turns a home without containers into a spare, if its clients already use another copy.
-    pub(super) fn yield_to_group(&mut self, copies: &Copies) {
+    /// Turns a home without containers into a spare.
+    pub(super) fn retire(&mut self) {
         if let Some(own) = &mut self.copy
             && own.state == CopyState::Removed
-            && other_homes(copies)
-                .any(|one| one.copy.group == own.group && one.copy.state == CopyState::Running)
         {
             own.role = CopyRole::Spare;
         }
     }
 
-    /// Ends a home of which nothing is left, once the service has data on another host.
+    /// Ends a home of which nothing is left, once the service has data elsewhere that clients have
+    /// not used beside it.
     pub(super) fn yield_to_data(&mut self, copies: &Copies) {
-        let mut others = other_homes(copies).map(|one| one.copy);
-        if self.storage.is_empty()
-            && others.any(|copy| copy.has_data && copy.state != CopyState::Planned)
-        {
-            self.copy.take_if(|own| own.is_vacant());
+        let others = copies.other_primaries().map(|one| one.copy);
+        let with_data = others.filter(|copy| copy.has_data && copy.exists());
+        let groups: BTreeSet<u32> = with_data.map(|copy| copy.group).collect();
+        if self.storage.is_empty() && !groups.is_empty() {
+            self.copy
+                .take_if(|own| own.is_vacant() && !groups.contains(&own.group));
         }
     }
 
@@ -332,23 +425,18 @@ impl Entry {
         }
     }
 
-    /// Turns a home into a spare if it is stopped while clients have gone on to another copy.
-    pub(super) fn retire_if_stale(&mut self, copies: &Copies, now: Instant) {
-        let since = self.outdated_since.take().unwrap_or(now);
-        let Some(own) = &mut self.copy else {
-            return;
-        };
-        let is_stopped = !own.state.is_active() && self.claim.is_none();
-        if !own.is_primary() || !own.has_data || !is_stopped {
-            return;
-        }
-
-        let is_replaced = highest_rival(copies, own.group) > own.rank.max(self.withstood);
-        let is_outdated = other_homes(copies).any(|one| one.outdates(own));
-        if is_replaced || (is_outdated && now - since >= STALE_AFTER) {
-            own.role = CopyRole::Spare;
-        } else if is_outdated {
-            self.outdated_since = Some(since);
+    /// Turns a stopped home into a spare if a user has replaced it.
+    pub(super) fn retire_if_replaced(&mut self, copies: &Copies) {
+        if let Some(own) = self.primary()
+            && (own.has_data || copies.has_data())
+            && own.is_stopped()
+            && self.claim.is_none()
+            && self.is_outranked(&own, copies)
+        {
+            self.copy = Some(ServiceCopy {
+                role: CopyRole::Spare,
+                ..own
+            });
         }
     }
 
@@ -362,7 +450,9 @@ impl Entry {
                 .copy
                 .is_some_and(|own| own.is_primary() && own.state.is_active());
             let works = works_here
-                || other_homes(copies).any(|one| one.copy.group == group && one.is_active());
+                || copies
+                    .other_primaries()
+                    .any(|one| one.copy.group == group && one.is_active());
             let rival = highest_rival(copies, group);
             // Ranks are used again after their copies are deleted.
             self.withstood = if works {
@@ -372,7 +462,7 @@ impl Entry {
             };
         }
 
-        if let Some(own) = self.copy.filter(ServiceCopy::is_primary) {
+        if let Some(own) = self.primary() {
             self.used = own.has_data.then_some(UsedGroup {
                 group: own.group,
                 rank: own.rank,
@@ -381,7 +471,9 @@ impl Entry {
             return;
         }
 
-        let homes = other_homes(copies).filter(|one| one.copy.state != CopyState::Planned);
+        let homes = copies
+            .other_primaries()
+            .filter(|one| one.copy.state != CopyState::Planned);
         let order = |one: &&HostCopy| (one.copy.rank, one.copy.group, one.host);
         let occupied = homes.clone().filter(|one| !one.copy.is_vacant());
         let latest = occupied.max_by_key(order);

@@ -12,7 +12,7 @@ const SHOP: &str = "services:
   web: { image: server, command: web }
 volumes: { data: {} }";
 
-fn on_both(engines: &Engines, name: &str, file: &str) -> [Project; 2] {
+pub(super) fn on_both(engines: &Engines, name: &str, file: &str) -> [Project; 2] {
     let both = Project::on_both(engines, name, file);
     for part in &both {
         std::fs::write(part.dir.join(".env"), format!("HOST={}", part.host.name())).unwrap();
@@ -49,14 +49,24 @@ fn uses_only(engines: &Engines, client: &Project, server: &str) {
     }
 }
 
-fn wait_for_status(engines: &Engines, part: &Project, text: &str) {
+pub(super) fn wait_for_status(engines: &Engines, part: &Project, text: &str) {
     engines.scene.lab.wait(text, 30, || {
         part.host.status()["warnings"].to_string().contains(text)
     });
 }
 
+/// Waits until `weft compose ps` has these words in a row.
+pub(super) fn wait_for_row(engines: &Engines, part: &Project, words: &str) {
+    engines.scene.lab.wait(words, 30, || {
+        let listed = part.run("weft compose ps").ok();
+        Vec::from_iter(listed.split_whitespace())
+            .join(" ")
+            .contains(words)
+    });
+}
+
 #[track_caller]
-fn says(out: Out, text: &str) {
+pub(super) fn says(out: Out, text: &str) {
     assert!(out.is_ok() && out.stderr.contains(text), "{out}");
 }
 
@@ -103,8 +113,11 @@ fn copy_that_the_user_has_replaced_does_not_come_back() {
     uses_only(&engines, two, "db-h1");
 
     says(two.run("weft compose up -d db"), "clients use both");
-    one.run("docker compose stop db").ok();
-    wait_for_status(&engines, one, "a spare copy on h1");
+    wait_for_row(&engines, one, "db h2 running");
+    says(
+        one.run("weft compose rm --force --stop db"),
+        "db here is retired",
+    );
 
     one.host.weft(&["restart"]).ok();
     says(one.run("weft compose up -d"), "data of db that is not used");
@@ -113,7 +126,11 @@ fn copy_that_the_user_has_replaced_does_not_come_back() {
     uses_only(&engines, one, "db-h2");
 
     two.run("docker compose stop db").ok();
-    one.run("weft compose up -d db").ok();
+    wait_for_row(&engines, one, "db h2 exited");
+    says(
+        one.run("weft compose up -d db"),
+        "it replaces the copy on h2",
+    );
     uses_only(&engines, two, "db-h1");
 }
 
@@ -314,5 +331,127 @@ fn spare_gets_no_clients_through_the_bridge_of_a_new_network() {
 
     two.run("weft compose up -d").ok();
     assert_eq!(two.driver("back"), "weft");
+    uses_only(&engines, two, "db-h1");
+}
+
+#[test]
+fn move_takes_effect_only_when_the_new_copy_has_started() {
+    let engines = two_hosts("homes-failed-move");
+    let [one, two] = &shop(&engines);
+    let stop = || {
+        one.run("weft compose stop db").ok();
+        wait_for_row(&engines, two, "db h1 exited");
+    };
+
+    stop();
+    let broken = SHOP.replace("command: 'db-${HOST}'", "entrypoint: /missing");
+    Project::new(&two.host, "shop", &broken)
+        .run("weft compose up -d db")
+        .fails_with(1);
+    wait_for_row(&engines, one, "db h2 created");
+    one.run("weft compose start db").ok();
+    uses_only(&engines, two, "db-h1");
+    wait_for_status(&engines, two, "a spare copy on h2");
+    Project::new(&two.host, "shop", SHOP)
+        .run("docker compose up -d")
+        .ok();
+    uses_only(&engines, two, "db-h1");
+
+    stop();
+    two.run("docker compose rm -f --stop db; weft compose create db")
+        .ok();
+    two.host.weft(&["restart"]).ok();
+    two.run("docker compose start db").ok();
+    wait_for_status(&engines, one, "a spare copy on h1");
+    one.run("docker compose start db").ok();
+    uses_only(&engines, two, "db-h2");
+}
+
+#[test]
+fn stopped_leftover_from_a_bridge_is_spare() {
+    let engines = two_hosts("homes-leftover");
+    let file = SHOP.replace("command: web", "command: web, depends_on: [db]");
+    let [one, two] = &on_both(&engines, "shop", &file);
+    two.run("docker compose up -d; docker compose stop").ok();
+    one.run("weft compose up -d db").ok();
+
+    says(
+        two.run("weft compose up -d web"),
+        "data of db that is not used",
+    );
+    assert_eq!(two.run("docker compose ps -q db").ok(), "");
+    two.run("docker compose start").ok();
+    wait_for_status(&engines, one, "a spare copy on h2");
+    uses_only(&engines, two, "db-h1");
+}
+
+#[test]
+fn directory_from_before_weft_is_not_left_unused_in_silence() {
+    let engines = two_hosts("homes-directory");
+    let [one, two] = &on_both(&engines, "shop", &SHOP.replace("data:/", "./data:/"));
+    two.run("weft compose up -d").ok();
+
+    let fresh = one.run("mkdir data; weft compose --dry-run up -d");
+    assert!(!fresh.stderr.contains("weft: warning"), "{fresh}");
+    says(
+        one.run("touch data/rows; weft compose up -d"),
+        "data of db that is not used",
+    );
+}
+
+#[test]
+fn renamed_service_stays_with_its_data_and_leaves_no_orphan() {
+    let engines = two_hosts("homes-renamed");
+    for (project, volumes, layout) in [
+        ("volume", "['data:/data']", ["web", "new"]),
+        ("directory", "['./data:/data']", ["web", "new"]),
+        ("plain", "[]", ["new web", ""]),
+    ] {
+        let file = |name| {
+            format!(
+                "services:
+                  {name}: {{ image: server, command: {name}, volumes: {volumes} }}
+                  web: {{ image: server, command: web }}\nvolumes: {{ data: {{}} }}"
+            )
+        };
+        let [one, two] = &on_both(&engines, project, &file("old"));
+        one.run("weft compose up -d web").ok();
+        two.run("weft compose up -d old").ok();
+        wait_for_row(&engines, one, "old h2 running");
+
+        for part in on_both(&engines, project, &file("new")) {
+            part.run("weft compose up -d --remove-orphans").ok();
+        }
+        assert_eq!([one.services(), two.services()], layout, "{project}");
+        engines.scene.lab.wait("the new name works", 20, || {
+            one.finds("web", "new") == "new"
+        });
+    }
+}
+
+#[test]
+fn first_copy_that_failed_to_start_is_replaced_and_a_failed_sidecar_moves_nothing() {
+    let engines = two_hosts("homes-failed-start");
+    let file = "services:
+      db: { image: server, command: vpn, user: '${DB:-0}', environment: [PORTS=81], ports: ['5432:80'] }
+      app: { image: server, command: 'db-${HOST}', user: '${APP:-0}', network_mode: 'service:db', volumes: [/data] }
+      web: { image: server, command: web }";
+    let [one, two] = &on_both(&engines, "shop", file);
+    two.run("weft compose up -d web; DB=unknown weft compose up -d db")
+        .fails_with(1);
+    engines.scene.lab.wait("h1 would replace it", 20, || {
+        one.run("weft compose --dry-run up -d db")
+            .stderr
+            .contains("replaces the copy on h2")
+    });
+    one.run("weft compose up -d db app").ok();
+    wait_for_status(&engines, two, "a spare copy on h2");
+
+    one.run("docker compose stop").ok();
+    wait_for_row(&engines, two, "db h1 exited");
+    two.run("APP=unknown weft compose up -d db app")
+        .fails_with(1);
+    wait_for_row(&engines, one, "db h2 running");
+    one.run("docker compose start db app").ok();
     uses_only(&engines, two, "db-h1");
 }

@@ -1,0 +1,204 @@
+//! Checks both halves of the promise. The judge sees only the commands, the containers, and the
+//! copies that clients get.
+
+use std::collections::BTreeSet;
+
+use super::file::Mount;
+use super::world::{HOSTS, World};
+
+/// The effect that the manual gives to a command that names the subject.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Intent {
+    Update,
+    Addition,
+    Move,
+    /// The story has made it depend on what each host knows.
+    Unknown,
+}
+
+#[derive(Default)]
+pub(super) struct Judge {
+    /// The hosts whose copy clients may change to.
+    pub(super) permitted: BTreeSet<usize>,
+    /// The hosts whose copy must get clients whenever it runs.
+    pub(super) wanted: BTreeSet<usize>,
+    /// The hosts that a user has ever named the subject on.
+    named: BTreeSet<usize>,
+    /// The hosts that a user has ever retired it on.
+    retired: BTreeSet<usize>,
+    /// The requests whose containers have not started yet.
+    pending: [Option<Intent>; HOSTS],
+    /// The data that the clients of each host have last got.
+    last: [BTreeSet<u32>; HOSTS],
+    /// Copies have come or gone while a host could not know it.
+    pub(super) is_divided: bool,
+    /// How often a copy had to serve beside another one, with data.
+    pub(super) demands: usize,
+}
+
+impl Judge {
+    /// Checks that clients change only to data that a user has asked for.
+    pub(super) fn check_data(&mut self, world: &World, host: usize) {
+        let used = world.used_by(host);
+        if used.is_empty() {
+            return;
+        }
+
+        let asked =
+            BTreeSet::from_iter(self.permitted.iter().filter_map(|at| world.hosts[*at].data));
+        let last = std::mem::replace(&mut self.last[host], used.clone());
+        let unasked = used.difference(&last).filter(|data| !asked.contains(data));
+        assert!(
+            unasked.count() <= usize::from(last.is_empty()),
+            "clients of h{host} changed from {last:?} to {used:?}"
+        );
+    }
+
+    /// Checks that clients get the running copies that no user has replaced.
+    pub(super) fn check_service(&mut self, world: &World, host: usize) {
+        let servers = world.servers_of(host);
+        for (at, other) in world.hosts.iter().enumerate() {
+            // After a split, each copy keeps its own clients.
+            let is_due = self.wanted.contains(&at) && (!self.is_divided || at == host);
+            let is_unrivalled = other.mount != Mount::FileServer
+                && !self.retired.contains(&at)
+                && other
+                    .data
+                    .is_some_and(|data| self.last[host].contains(&data))
+                && self.named.iter().all(|named| *named == at);
+            if other.runs(world.subject) && world.reaches(host, at) && (is_due || is_unrivalled) {
+                assert!(servers.contains(&at), "clients of h{host} lost h{at}");
+                self.demands += usize::from(self.wanted.len() > 1 && other.data.is_some());
+            }
+        }
+    }
+
+    /// Notes a command that may add or remove a copy.
+    pub(super) fn on_change(&mut self, world: &World, host: usize) {
+        self.is_divided |= (0..HOSTS).any(|other| !world.reaches(host, other));
+    }
+
+    /// Notes a command that names the subject, before it runs.
+    pub(super) fn on_request(&mut self, world: &World, host: usize) {
+        let mut others = (0..HOSTS).filter(|at| *at != host);
+        let serves = |at| self.wanted.contains(&at) && world.hosts[at].runs(world.subject);
+        self.permitted.extend(world.servers_of(host));
+        let may_be_home = |at| !self.wanted.contains(&at) && self.permitted.contains(&at);
+        let intent = if self.is_divided {
+            Intent::Unknown
+        } else if self.wanted.contains(&host) {
+            Intent::Update
+        } else if others.clone().any(serves) {
+            Intent::Addition
+        } else if others.any(may_be_home) {
+            Intent::Unknown
+        } else {
+            Intent::Move
+        };
+
+        self.pending[host] = Some(intent);
+        self.named.insert(host);
+        self.permitted.insert(host);
+    }
+
+    /// Notes the copies that count as asked for without a name: the only one, and global ones
+    /// without data of their own.
+    pub(super) fn on_creation(&mut self, world: &World, host: usize, is_global: bool) {
+        let is_first = self.permitted.is_empty()
+            && world
+                .hosts
+                .iter()
+                .enumerate()
+                .all(|(at, other)| at == host || other.data.is_none());
+        let has_own_data = !matches!(world.mount, Mount::None | Mount::FileServer);
+        if (is_first && (!self.is_divided || world.mount == Mount::None))
+            || (is_global && !has_own_data)
+        {
+            self.permitted.insert(host);
+        }
+    }
+
+    /// Notes that a host's subject runs. `is_named` if the same command has named it.
+    pub(super) fn on_start(&mut self, world: &World, host: usize, is_named: bool) {
+        match self.pending[host].take() {
+            Some(Intent::Move) if is_named && world.hosts[host].data.is_some() => {
+                self.wanted.clear();
+                self.permitted = [host].into();
+            }
+            Some(Intent::Unknown) => {
+                self.wanted.clear();
+                self.is_divided = true;
+            }
+            Some(Intent::Move) => {
+                // The old copy can have started at the same moment.
+                self.is_divided |= self
+                    .wanted
+                    .iter()
+                    .any(|at| world.hosts[*at].runs(world.subject));
+                self.wanted.clear();
+            }
+            _ => {}
+        }
+        if is_named {
+            self.on_wanted(host);
+        }
+    }
+
+    pub(super) fn on_wanted(&mut self, host: usize) {
+        self.permitted.insert(host);
+        // A request on the other side of a split may replace it.
+        if !self.is_divided || self.named.iter().all(|named| *named == host) {
+            self.wanted.insert(host);
+        }
+    }
+
+    /// Ends failed requests, and the moves that the user has given up, by starting the old copy again.
+    pub(super) fn on_wait(&mut self, world: &World) {
+        let serves =
+            |at: &usize| world.hosts[*at].runs(world.subject) && world.hosts[*at].data.is_some();
+        for host in 0..HOSTS {
+            // The command has failed before it has created anything.
+            if !world.hosts[host].had_containers {
+                self.pending[host] = None;
+                self.permitted.remove(&host);
+            }
+            if self.pending[host] == Some(Intent::Move)
+                && !self.is_divided
+                && self
+                    .wanted
+                    .iter()
+                    .any(|at| serves(at) && world.reaches(host, *at))
+            {
+                self.pending[host] = None;
+                self.permitted.remove(&host);
+            }
+        }
+    }
+
+    /// Notes `rm --stop`, which retires a copy while another one runs.
+    pub(super) fn on_retirement(&mut self, world: &World, host: usize) {
+        self.retired.insert(host);
+        let mut others = self.wanted.iter().filter(|at| **at != host);
+        if !self.is_divided
+            && others
+                .any(|at| world.hosts[*at].runs(world.subject) && world.hosts[*at].data.is_some())
+        {
+            self.permitted.remove(&host);
+        }
+    }
+
+    /// Clients begin again if a user deletes their data, or the copy that was to replace it.
+    pub(super) fn on_deletion(&mut self, host: usize, data: u32) {
+        for last in &mut self.last {
+            if last.contains(&data) || self.named.contains(&host) {
+                last.clear();
+            }
+        }
+        self.wanted.remove(&host);
+        self.permitted.remove(&host);
+    }
+
+    pub(super) fn forget_clients(&mut self, host: usize) {
+        self.last[host].clear();
+    }
+}
