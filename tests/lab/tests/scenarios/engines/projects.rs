@@ -14,6 +14,9 @@ mod moves;
 mod neighbours;
 mod networks;
 mod observe;
+mod remote;
+mod repairs;
+mod replicas;
 mod scopes;
 mod stories;
 

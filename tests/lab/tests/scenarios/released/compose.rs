@@ -197,3 +197,58 @@ fn copies_from_0_5_0_stay_in_use_and_homes_survive_going_back() {
         two.finds("web", "db") == "db-h1"
     });
 }
+
+#[test]
+fn global_copies_and_spares_of_0_6_0_keep_their_roles_and_survive_going_back() {
+    let lab = Lab::new("older-global");
+    let hosts = lab.two();
+    hosts.iter().for_each(|host| host.install(Release::Sixth));
+    let engines = hosts.each_ref().map(|host| Engine::docker(host, &[]));
+    lab.cluster(&hosts);
+    add_server_image(&engines.each_ref());
+    let project = |at: usize, volumes: &str| {
+        let name = hosts[at].name();
+        let file = format!(
+            "services:
+              db: {{ image: server, command: db-{name}, volumes: ['./data:/data'] }}
+              web: {{ image: server, command: {name}, ports: ['8080:80'], volumes: [{volumes}],
+                deploy: {{ mode: global }} }}"
+        );
+        Project::new(&hosts[at], "shop", &file)
+    };
+    let change = |at: usize, release| {
+        hosts[at].install(release);
+        hosts[at].weft(&["restart"]).ok();
+    };
+    project(0, "").run("weft compose up -d").ok();
+    let two = project(1, "");
+    two.run("weft compose up -d; docker compose up -d").ok();
+
+    hosts[1].install(Release::Current);
+    let out = two.run("weft compose up -d");
+    assert!(
+        out.is_ok() && out.stderr.contains("older than 0.7.0"),
+        "{out}"
+    );
+    change(0, Release::Current);
+    change(1, Release::Current);
+    project(0, "/cache").run("weft compose up -d").ok();
+
+    for (at, release) in [
+        (1, Release::Current),
+        (1, Release::Sixth),
+        (0, Release::Sixth),
+        (1, Release::Current),
+    ] {
+        change(at, release);
+        for (client, server) in [(0, "h2"), (1, "h1")] {
+            lab.wait("both global copies serve", 30, || {
+                server_at(&hosts[client], "127.0.0.1", 8080) == server
+            });
+        }
+        lab.wait("the second database stays spare", 20, || {
+            let rows = two.run("weft compose ps").ok();
+            rows.matches("spare").count() == 1 && two.finds("web", "db") == "db-h1"
+        });
+    }
+}

@@ -1,0 +1,96 @@
+//! A copy that a user asked for gets clients whenever it runs.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::commands::has_warning;
+use super::homes::{on_both, says, wait_for_row, wait_for_status};
+use super::{Engines, Project, server_at, two_hosts};
+
+/// Returns a file whose service answers with the name of its host.
+fn file(settings: &str) -> String {
+    // With `bind`, the kernel ignores the type, so the lab needs no file server.
+    format!(
+        "services:
+          web: {{ image: server, command: '${{HOST}}', ports: ['8080:80'], {settings} }}
+          cron: {{ image: server, command: cron, deploy: {{ replicas: 1 }} }}\n\
+        volumes: {{ shared: {{ driver_opts: {{ type: nfs, o: bind, device: /srv }} }} }}"
+    )
+}
+
+/// Waits until the published port of each host leads to exactly these hosts.
+#[track_caller]
+fn is_served_by(engines: &Engines, hosts: &str) {
+    let scene = &engines.scene;
+    for entry in [&scene.h1, &scene.h2] {
+        let mut servers = String::new();
+        scene.lab.becomes_true(30, || {
+            let answers = (0..12).map(|_| server_at(&scene.outside, &entry.v4().to_string(), 8080));
+            servers = Vec::from_iter(BTreeSet::from_iter(answers)).join(" ");
+            servers == hosts
+        });
+        assert_eq!(servers, hosts, "through {}", entry.name());
+    }
+}
+
+#[test]
+fn replica_with_a_log_directory_gets_clients_again_after_a_pause() {
+    let engines = two_hosts("replicas-pause");
+    let [one, two] = &on_both(&engines, "shop", &file("volumes: ['./logs:/logs']"));
+    one.run("weft compose up -d web").ok();
+    two.run("weft compose up -d web").ok();
+    is_served_by(&engines, "h1 h2");
+
+    let notice = "web on h2 gets clients again whenever it starts";
+    says(two.run("weft compose stop"), notice);
+    wait_for_status(&engines, one, notice);
+    // The length of the pause is the subject: 0.6.0 retired a copy after 5 s.
+    std::thread::sleep(Duration::from_secs(8));
+    says(two.run("weft compose up -d"), notice);
+    is_served_by(&engines, "h1 h2");
+
+    one.run("docker compose kill").ok();
+    is_served_by(&engines, "h2");
+}
+
+#[test]
+fn global_copies_keep_their_clients_when_the_image_gets_a_volume() {
+    let engines = two_hosts("replicas-global");
+    let [one, two] = &on_both(&engines, "shop", &file("deploy: { mode: global }"));
+    one.run("weft compose up -d").ok();
+    two.run("weft compose up -d").ok();
+    assert_eq!([one.services(), two.services()], ["cron web", "web"]);
+
+    for part in [one, two] {
+        part.run("docker commit --change 'VOLUME /tmp' $(docker create server) server")
+            .ok();
+        part.run("weft compose up -d").ok();
+        is_served_by(&engines, "h1 h2");
+    }
+    wait_for_status(&engines, one, "each with its own data");
+}
+
+#[test]
+fn new_global_copy_needs_the_label_only_for_data_of_its_own() {
+    let engines = two_hosts("replicas-server");
+    let global = |settings| file(&format!("deploy: {{ mode: global }}, {settings}"));
+    let up = |parts: &[Project; 2]| {
+        parts[0].run("weft compose up -d").ok();
+        wait_for_row(&engines, &parts[1], "web h1 running");
+        parts[1].run("weft compose up -d")
+    };
+
+    let shared = on_both(&engines, "shared", &global("volumes: ['shared:/data']"));
+    up(&shared).ok();
+    is_served_by(&engines, "h1 h2");
+    assert!(!has_warning(&engines.scene.h1, "second-copy"));
+    for part in shared {
+        part.run("weft compose down -v").ok();
+    }
+
+    let own = on_both(&engines, "own", &global("volumes: ['shared:/data', /own]"));
+    says(up(&own), "no client uses the copy here");
+    is_served_by(&engines, "h1");
+    own[1].run("weft compose up -d web").ok();
+    is_served_by(&engines, "h1 h2");
+}
