@@ -144,8 +144,11 @@ impl Copies {
     /// Returns a copy that clients keep if a user asks for a new one on this host. Without such a
     /// copy, the new one replaces the others.
     pub fn kept_by_request(&self) -> Option<&HostCopy> {
-        let used = self.uses.iter().find(|one| one.local);
         let others = self.other_primaries();
+        // Clients wait for a moment before they leave a group that has ended.
+        let has_home = |group| others.clone().any(|one| one.copy.group == group);
+        let mut uses = self.uses.iter();
+        let used = uses.find(|one| one.local && (one.is_lost || has_home(one.used.group)));
         let in_use = others.filter(|one| used.is_none_or(|own| own.used.group == one.copy.group));
 
         // Commands that name a new service on several hosts at once ask for all of these copies.

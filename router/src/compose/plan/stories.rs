@@ -363,7 +363,10 @@ impl Story {
                 assert!(self.world.claim(at, &plan));
                 self.carry_out(at, subject, Outcome::Started, false);
             }
-            Act::Race if is_next_on => self.up(&[at, next], Names::None, Outcome::Started),
+            Act::Race if is_next_on => {
+                self.judge.on_race();
+                self.up(&[at, next], Names::None, Outcome::Started);
+            }
             Act::Up(names, outcome) => self.up(&[at], names, outcome),
             // Otherwise the containers are on a bridge.
             Act::PlainUp if host.is_held => {

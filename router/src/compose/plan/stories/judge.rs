@@ -78,6 +78,11 @@ impl Judge {
         self.is_divided |= (0..HOSTS).any(|other| !world.reaches(host, other));
     }
 
+    /// Notes commands at the same moment, which can start both the old and the new copy of a move.
+    pub(super) fn on_race(&mut self) {
+        self.is_divided |= self.pending.contains(&Some(Intent::Move));
+    }
+
     /// Notes a command that names the subject, before it runs.
     pub(super) fn on_request(&mut self, world: &World, host: usize) {
         let mut others = (0..HOSTS).filter(|at| *at != host);
@@ -129,14 +134,7 @@ impl Judge {
                 self.wanted.clear();
                 self.is_divided = true;
             }
-            Some(Intent::Move) => {
-                // The old copy can have started at the same moment.
-                self.is_divided |= self
-                    .wanted
-                    .iter()
-                    .any(|at| world.hosts[*at].runs(world.subject));
-                self.wanted.clear();
-            }
+            Some(Intent::Move) => self.wanted.clear(),
             _ => {}
         }
         if is_named {

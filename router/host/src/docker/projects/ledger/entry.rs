@@ -263,9 +263,11 @@ impl Entry {
             .other_primaries()
             .any(|one| one.copy.state != CopyState::Planned)
             || copies.is_lost();
+        let is_rejoining =
+            |claimed: &ServiceCopy| self.primary().is_some_and(|own| own.group != claimed.group);
         // A copy that never ran replaces nothing.
         let claimed = self.claimed().filter(|claimed| match claimed.role {
-            CopyRole::Requested => has_started || !is_contested,
+            CopyRole::Requested => has_started || !is_contested || is_rejoining(claimed),
             _ => self.primary().is_none(),
         });
 

@@ -66,9 +66,14 @@ impl Group {
         let highest = known.clone().chain(own.as_ref().map(Self::of)).max();
         let rank = highest.map_or(0, |group| group.rank.saturating_add(1));
 
+        // A home without data has nothing that clients could prefer, so it joins like a new one.
+        if own.is_none_or(|own| !own.has_data && own.is_stopped())
+            && let Some(kept) = copies.kept_by_request()
+        {
+            return Self::of(&kept.copy);
+        }
         let Some(own) = own else {
-            let kept = copies.kept_by_request();
-            return kept.map_or(Self { rank, id: new_id }, |one| Self::of(&one.copy));
+            return Self { rank, id: new_id };
         };
 
         // People name the services of a host at each `up`. That is a choice only against a group
