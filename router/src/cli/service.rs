@@ -377,7 +377,7 @@ fn backend_selector(values: &[Labels]) -> anyhow::Result<Labels> {
     {
         bail!("backends must match each --select; for {first} and {other}, use a common label");
     }
-    selector(&values.iter().cloned().flatten().collect::<Vec<_>>())
+    selector(&values.iter().flat_map(Clone::clone).collect::<Vec<_>>())
 }
 
 /// Collects `K=V` pairs. The same key with two values is an error.

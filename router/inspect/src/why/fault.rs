@@ -337,15 +337,7 @@ impl Remedy for Fault {
                 };
                 Some(meant.unwrap_or(command))
             }
-            Fault::ProjectNameAbsent { name, .. } => Some(format!(
-                "for another project's container, connect to {}.weft.internal; otherwise, in the \
-                 project's directory: weft compose ps",
-                if name.contains('.') {
-                    "NAME"
-                } else {
-                    name.as_str()
-                }
-            )),
+            Fault::ProjectNameAbsent { name, .. } => Some(for_absent_name(name)),
             Fault::StaleRecord { name, address } => Some(format!(
                 "if no container will get {address} again: weft dns rm {name} {address}"
             )),
@@ -434,6 +426,16 @@ impl Remedy for Fault {
             | Fault::Unreachable { .. } => None,
         }
     }
+}
+
+/// Returns the remedy for a name of the client's project that has no container.
+fn for_absent_name(name: &str) -> String {
+    // With a network or a prefix such as `tasks`, it is no name below weft.internal.
+    let name = if name.contains('.') { "NAME" } else { name };
+    format!(
+        "for another project's container, connect to {name}.weft.internal; otherwise, in the \
+         project's directory: weft compose ps"
+    )
 }
 
 /// Whether a name belongs to other DNS zones than the cluster's.
