@@ -480,8 +480,8 @@ impl fmt::Display for Fault {
             Fault::NameUnknown { name, .. } if name.contains('/') && !name.starts_with('@') => {
                 write!(
                     f,
-                    "no pod with an address of its own is named {name}; for one with hostNetwork, name \
-                 its node"
+                    "no running container of a Compose project and no pod with an address of its own \
+                     is named {name}; for one with hostNetwork, name its node"
                 )
             }
             Fault::NameUnknown { name, nearest } => {
