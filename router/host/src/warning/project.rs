@@ -100,11 +100,10 @@ impl Display for ProjectWarning {
                 } else {
                     write!(
                         f,
-                        "a spare copy on {}, which no client uses; its home is {homes}. To remove \
-                         the spare, run there: weft compose rm --stop {service}; to give it clients, \
-                         run there: weft compose up -d {service}; it then serves beside a running \
-                         home, and replaces a stopped one. If all copies are to serve, give the \
-                         service the label weft.replicated=true",
+                        "a spare copy on {}, which no client uses; its home is {homes}. To give the \
+                         spare clients, run there: weft compose up -d {service}; stop the home first, \
+                         unless both are to serve. If all copies are to serve, set the label \
+                         weft.replicated=true. To remove the spare: weft compose rm --stop {service}",
                         joined(spare)
                     )
                 }
@@ -123,8 +122,8 @@ impl Display for ProjectWarning {
             Self::HomeLost { project, service } => write!(
                 f,
                 "the data of service {service} of project {project} is on a host that was removed \
-                 from the cluster; restore it on another host, and run there: weft compose up -d \
-                 {service}"
+                 from the cluster; run on the host that has this data or its backup: weft compose \
+                 up -d {service}"
             ),
             Self::VolumeSplit { project, split } => {
                 write!(f, "in project {project}, {}", split_text(split))
