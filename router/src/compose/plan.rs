@@ -115,8 +115,9 @@ pub(super) enum Refusal {
     )]
     Lost(String),
     #[error(
-        "{service} has no home, and the copy on {hosts} is a spare with old or no data, so nothing \
-         was started; run on the host whose data it is to have: weft compose up -d {service}"
+        "{service} has no home, and the copy on {hosts} is a spare, whose data can be old or \
+         empty, so nothing was started; run on the host whose data it is to have: \
+         weft compose up -d {service}"
     )]
     OnlySpare { service: String, hosts: String },
 }
@@ -141,6 +142,14 @@ impl Step {
 
     fn other_homes(&self) -> impl Iterator<Item = &HostCopy> + Clone {
         self.copies.homes().filter(|one| !one.local)
+    }
+
+    /// Returns the running copies that a user has started while this host's was stopped.
+    fn later_homes(&self) -> impl Iterator<Item = &HostCopy> {
+        let own = self.own_home().filter(|own| !own.is_active());
+        self.other_homes().filter(move |one| {
+            one.is_active() && own.is_some_and(|own| one.copy.rank > own.copy.rank)
+        })
     }
 
     /// Returns this host's home under a former name, unless the service has other data by now.
@@ -265,7 +274,7 @@ impl<'a> Plan<'a> {
         for &name in &self.elsewhere {
             let step = &self.steps[name];
             match step.decision {
-                Decision::Homeless if step.copies.is_lost() => {
+                Decision::Homeless if step.copies.is_lost() && step.spares().next().is_none() => {
                     return Err(Refusal::Lost(name.clone()));
                 }
                 Decision::Homeless => {
@@ -434,6 +443,11 @@ impl<'a> Planner<'a> {
             }
             // A constraint moves a service of which nothing is left here.
             Some(own) if own.copy.is_vacant() && !self.is_allowed_here(&step) => Decision::Excluded,
+            Some(_)
+                if is_single(service) && !step.has_data && step.later_homes().next().is_some() =>
+            {
+                Decision::Elsewhere
+            }
             Some(_) => Decision::AtHome,
             None if step.inherited().is_some() => Decision::Renamed,
             None => self.without_home(name, &step),
@@ -484,6 +498,9 @@ impl<'a> Planner<'a> {
             } else {
                 Decision::First
             };
+        }
+        if service.is_replicated() && step.copies.own().is_some() {
+            return Decision::Replica;
         }
         if is_global(service) {
             let shares_data = local_row(self.state, name).is_none_or(|row| !row.spare)

@@ -312,14 +312,8 @@ fn of_place(planner: &Planner<'_>, step: &Step) -> Option<(Kind, String)> {
         return Some((Kind::Misplaced, String::new()));
     }
 
-    let own = step
-        .own_home()
-        .filter(|own| !own.is_active() && step.decision.starts_here())?;
-    let later = step
-        .other_homes()
-        .filter(|one| one.is_active() && one.copy.rank > own.copy.rank);
-    let hosts = joined(later.map(|one| &one.node));
-    (!hosts.is_empty()).then_some((Kind::Doubled, hosts))
+    let hosts = joined(step.later_homes().map(|one| &one.node));
+    (step.decision.starts_here() && !hosts.is_empty()).then_some((Kind::Doubled, hosts))
 }
 
 impl fmt::Display for Concern {
@@ -390,7 +384,7 @@ impl Kind {
             ),
             Self::UnusedHere => format!(
                 "this host has data of {service} that is not used, because its home is {hosts}; to \
-                 use it instead, stop {service} there, and run here: {up}"
+                 use it, run here: {up}; stop {service} there first, unless both are to serve"
             ),
             Self::StoppedThere => format!(
                 "the data of {service} is on {hosts}, where it does not run; start it there. For an \

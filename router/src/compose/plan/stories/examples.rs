@@ -402,3 +402,28 @@ fn service_that_shares_a_directory_with_a_dropped_one_is_not_its_new_name() {
     let added = model(json!({"web": logs, "search": logs}));
     assert_eq!(world.up(1, &added, "").0, "search web");
 }
+
+#[test]
+fn moved_scheduler_does_not_start_again_on_its_former_host() {
+    let model = model(json!({"cron": {"deploy": {"replicas": 1}}, "web": {}}));
+    let mut world = World::new();
+    world.up(0, &model, "");
+    world.hosts[0].stop();
+    world.settle();
+
+    world.up(1, &model, "cron");
+    assert_eq!(world.up(0, &model, "").0, "web");
+}
+
+#[test]
+fn retired_copy_starts_again_only_with_the_label() {
+    let (mut world, unlabelled) = shop();
+    world.up(1, &unlabelled, "db");
+    world.down(1);
+    world.vacate(1, Some("db"));
+    world.settle();
+    assert_eq!(world.up(1, &unlabelled, "").0, "web");
+
+    let db = json!({"volumes": volume(), "labels": {"weft.replicated": "true"}});
+    assert_eq!(world.up(1, &model(json!({"db": db})), "").0, "db");
+}
