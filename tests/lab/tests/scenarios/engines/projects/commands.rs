@@ -130,7 +130,7 @@ fn dependency_on_another_host_is_awaited_and_never_doubled() {
         .run("weft compose --dependency-timeout 1s up -d web")
         .fails_with(1);
     assert!(
-        error.contains("db on h1") && error.contains("weft compose up -d db"),
+        error.contains("db on h1") && error.contains("start it on its own host"),
         "{error}"
     );
     assert_eq!(two.services(), "");
