@@ -95,7 +95,7 @@ impl Judge {
             Intent::Update
         } else if others.clone().any(serves) {
             Intent::Addition
-        } else if others.any(may_be_home) {
+        } else if others.any(may_be_home) || may_be_home(host) {
             Intent::Unknown
         } else {
             Intent::Move

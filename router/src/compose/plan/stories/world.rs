@@ -231,6 +231,10 @@ impl World {
         me: usize,
         is_known: impl Fn(usize) -> bool,
     ) -> BTreeSet<usize> {
+        if !self.hosts.iter().any(|host| host.runs(self.subject)) {
+            return BTreeSet::new();
+        }
+
         let mut view = self.view(me);
         for (at, host) in self.hosts.iter().enumerate() {
             if host.runs(self.subject) && self.reaches(me, at) && is_known(at) {
