@@ -260,6 +260,9 @@ fn of_data(planner: &Planner<'_>, plan: &Plan<'_>, name: &String) -> Option<(Kin
         Decision::Named | Decision::AtHome | Decision::Renamed if is_alone => {
             return None;
         }
+        Decision::Named if own.is_some_and(|own| !own.copy.is_primary() && own.is_running()) => {
+            Kind::Beside
+        }
         Decision::Named if is_new => Kind::Instead,
         Decision::Named if is_divided && !divided.any(HostCopy::is_active) => Kind::Instead,
         // An earlier command has asked for the move.

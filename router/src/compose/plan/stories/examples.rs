@@ -427,3 +427,19 @@ fn retired_copy_starts_again_only_with_the_label() {
     let db = json!({"volumes": volume(), "labels": {"weft.replicated": "true"}});
     assert_eq!(world.up(1, &model(json!({"db": db})), "").0, "db");
 }
+
+#[test]
+fn naming_a_further_copy_that_is_in_use_replaces_no_stopped_one() {
+    let mut world = World::new();
+    world.mount = Mount::None;
+    let plain = model(json!({"db": {}}));
+    world.up(0, &plain, "db");
+    world.up(1, &plain, "");
+    world.hosts[0].stop();
+    world.settle();
+
+    world.mount = Mount::OfImage;
+    world.up(1, &plain, "db");
+    world.up(0, &plain, "");
+    assert_eq!(world.servers_of(2), [0, 1].into());
+}

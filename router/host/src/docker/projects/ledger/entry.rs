@@ -170,7 +170,15 @@ impl Entry {
 
     /// `new_group` is a number that no copy of the service has.
     pub(super) fn claim(&mut self, claim: &Claim, pid: u32, copies: &Copies, new_group: u32) {
+        let is_further_copy_in_use = !copies.has_data()
+            && self.copy.is_some_and(|own| {
+                !own.is_primary() && !own.has_data && own.state == CopyState::Running
+            });
         let (role, group) = match (claim.role, self.announced()) {
+            // Naming a service where it is in use replaces no other copy.
+            (CopyRole::Requested, _) if is_further_copy_in_use => {
+                (claim.role, Group::in_use(self.used, copies, new_group))
+            }
             (CopyRole::Requested, _) => {
                 let group = Group::requested(self.primary(), self.used, copies, new_group);
                 (claim.role, group)
