@@ -122,7 +122,7 @@ impl Story<'_> {
             let out = part.run(&format!("docker exec {}-db-1 sh -c '{read}'", part.name));
             if out.is_ok() {
                 self.data[host] = Some(out.ok());
-                if act == NAMED && (host == at || !self.is_split) {
+                if [NAMED, FAILING].contains(&act) && (host == at || !self.is_split) {
                     self.asked.extend(self.data[host].clone());
                 }
                 if std::mem::take(&mut self.is_requested[host]) {
