@@ -147,6 +147,10 @@ impl Story {
         if names == Names::Subject {
             self.before_creation(hosts[0]);
             self.judge.on_request(&self.world, hosts[0]);
+            // A spare that runs has started already, whatever becomes of its update.
+            if self.world.hosts[hosts[0]].runs(subject) {
+                self.judge.on_start(&self.world, hosts[0], true);
+            }
         }
 
         let plans = hosts
