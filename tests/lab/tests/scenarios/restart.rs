@@ -135,7 +135,13 @@ fn the_cluster_works_without_its_founder() {
 fn a_restored_host_releases_addresses_that_others_remember() {
     let lab = Lab::new("backup");
     let [h1, h2] = lab.pair();
+    let lists = |host: &Host, name: &str| {
+        let text = host.weft(&["ps", "--json"]).json().to_string();
+        text.contains(&format!("\"{name}\""))
+    };
     let retained = h1.serve("kept", &[]);
+    // A container can run before its record is on disk.
+    lab.wait("the other host knows it", 20, || lists(&h2, "kept"));
     let backup = h1.dir().join("backup").display().to_string();
     let state = h1.state_dir().display().to_string();
     h1.kill9();
@@ -143,10 +149,6 @@ fn a_restored_host_releases_addresses_that_others_remember() {
     let begun = Instant::now();
     h1.up(&[]);
     lab.wait_members(&[h1.clone(), h2.clone()]);
-    let lists = |host: &Host, name: &str| {
-        let text = host.weft(&["ps", "--json"]).json().to_string();
-        text.contains(&format!("\"{name}\""))
-    };
     let mut lost = h1.serve("lost", &[]);
     lab.wait("the other host knows both", 20, || {
         lists(&h2, "kept") && lists(&h2, "lost")
