@@ -35,7 +35,7 @@ pub(super) struct Request<'a> {
     pub(super) with_dependencies: bool,
     /// Services whose containers are about to move from bridges to weft.
     pub(super) on_bridges: BTreeSet<&'a String>,
-    /// Those of `on_bridges` that have no running container in a network.
+    /// The services of `on_bridges` that have no running container in a network.
     pub(super) leftovers: BTreeSet<&'a String>,
     /// Sources of the file's mounts that may have data on this host.
     pub(super) filled: BTreeSet<String>,

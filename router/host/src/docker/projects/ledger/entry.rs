@@ -55,7 +55,7 @@ struct PendingClaim {
     ended: Option<Instant>,
 }
 
-/// What an update knows about a service besides this host's containers.
+/// The facts about a service besides this host's containers.
 #[derive(Clone, Copy)]
 pub(super) struct Context<'a> {
     /// This host's own copy can be outdated in there.
