@@ -80,6 +80,28 @@ fn data_of_a_removed_host_is_replaced_only_by_name() {
 }
 
 #[test]
+fn home_without_data_does_not_hide_the_loss_of_data() {
+    let model = model(json!({"db": {}, "web": {}}));
+    let mut world = World::new();
+    world.mount = Mount::None;
+    world.up(1, &model, "db");
+    world.up(2, &model, "db");
+    world.mount = Mount::OfImage;
+    world.up(1, &model, "");
+
+    world.hosts[1].is_off = true;
+    world.hosts[1].is_removed = true;
+    world.settle();
+    world.down(2);
+    world.vacate(2, None);
+    world.settle();
+    for host in [0, 2] {
+        let refusal = world.plan(host, &model, "").unwrap_err();
+        assert_eq!(refusal, Refusal::Lost("db".to_owned()));
+    }
+}
+
+#[test]
 fn copies_from_before_the_upgrade_stay_in_use() {
     let (_, model) = shop();
     let mut world = World::new();

@@ -473,11 +473,12 @@ impl Entry {
         }
 
         if let Some(own) = self.primary() {
-            self.used = own.has_data.then_some(UsedGroup {
+            let here = own.has_data.then_some(UsedGroup {
                 group: own.group,
                 rank: own.rank,
                 host: (&view.me).into(),
             });
+            self.used = here.or_else(|| self.data_of(own.group, copies, view));
             return;
         }
 
@@ -512,13 +513,31 @@ impl Entry {
             }
         };
 
-        self.used = match chosen {
-            Some(one) if homes.clone().any(|home| home.copy.has_data) => Some(UsedGroup {
-                group: one.copy.group,
-                rank: one.copy.rank,
-                host: one.host,
-            }),
-            _ => None,
-        };
+        self.used = chosen.and_then(|one| {
+            let has_data = homes.clone().any(|home| home.copy.has_data);
+            let without_data = has_data.then(|| used_at(one));
+            self.data_of(one.copy.group, copies, view).or(without_data)
+        });
+    }
+
+    /// Returns where other hosts have the data of a group. A removed host stays that place, because
+    /// a home without data does not replace the data.
+    fn data_of(&self, group: u32, copies: &Copies, view: &View) -> Option<UsedGroup> {
+        let with_data = copies
+            .other_primaries()
+            .filter(|one| one.copy.group == group && one.copy.has_data && one.copy.exists());
+        let present = with_data.max_by_key(|one| (one.copy.rank, one.host));
+        let lost = self
+            .used
+            .filter(|used| used.group == group && self.is_lost(view));
+        present.map(used_at).or(lost)
+    }
+}
+
+fn used_at(home: &HostCopy) -> UsedGroup {
+    UsedGroup {
+        group: home.copy.group,
+        rank: home.copy.rank,
+        host: home.host,
     }
 }
