@@ -24,6 +24,9 @@ use crate::containers::private_names::netns_at;
 /// Timeout for listing containers. An engine answers while it starts a container, but not while it
 /// is starting itself.
 const LIST_TIMEOUT: Duration = Duration::from_millis(300);
+/// The same for a container with ports. Without the list, a busy host would admit two containers
+/// with the same port.
+const LIST_TIMEOUT_FOR_PORTS: Duration = Duration::from_secs(5);
 
 /// How long to wait for inspections that tell starting containers apart.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -124,7 +127,7 @@ impl Driver {
         let netns = netns_at(&request.sandbox_key);
         let is_running = netns.is_some_and(|netns| self.private.knows(netns));
         if !is_running {
-            let mut starting = self.starting_for(request).await;
+            let mut starting = self.starting_for(request, LIST_TIMEOUT).await;
             if self.common_route(&starting) == Some(DefaultRoute::Unknown) {
                 self.wait_for_inspections(&starting).await;
                 self.keep_with_same_ports(&mut starting, request);
@@ -155,8 +158,8 @@ impl Driver {
     }
 
     /// Returns the containers that a request may be for. Empty if the engine doesn't answer.
-    async fn starting_for(&self, request: &EndpointRequest) -> Vec<Listed> {
-        let starting = self.starting(|_, id| id == request.network).await;
+    async fn starting_for(&self, request: &EndpointRequest, timeout: Duration) -> Vec<Listed> {
+        let starting = self.starting(timeout, |_, id| id == request.network).await;
         let mut starting = starting.unwrap_or_default();
         self.keep_with_same_ports(&mut starting, request);
         starting
@@ -194,7 +197,7 @@ impl Driver {
         network: &NetworkName,
     ) -> Option<BTreeMap<String, String>> {
         let starting = self
-            .starting(|networks, id| {
+            .starting(LIST_TIMEOUT, |networks, id| {
                 networks
                     .get(id)
                     .is_some_and(|known| known.network == *network)
@@ -211,7 +214,10 @@ impl Driver {
 
     /// Returns the containers that a request may be for. Empty if the engine doesn't answer.
     pub(super) async fn candidates(&self, request: &EndpointRequest) -> Vec<Candidate> {
-        let starting = self.starting_for(request).await.into_iter();
+        let starting = self
+            .starting_for(request, LIST_TIMEOUT_FOR_PORTS)
+            .await
+            .into_iter();
         let names = starting.map(|listed| {
             let labels = listed.labels.unwrap_or_default();
             let service = labels.get(COMPOSE_SERVICE_LABEL).map(String::as_str);
@@ -229,7 +235,11 @@ impl Driver {
 
     /// Returns the containers that may be starting in the networks selected by id, or `None` if the
     /// engine doesn't answer.
-    async fn starting(&self, is_selected: impl Fn(&Networks, &str) -> bool) -> Option<Vec<Listed>> {
+    async fn starting(
+        &self,
+        timeout: Duration,
+        is_selected: impl Fn(&Networks, &str) -> bool,
+    ) -> Option<Vec<Listed>> {
         let list = async {
             let engine = self.state.engine.lock().await.clone();
             let engine = engine.context("no engine is running")?;
@@ -239,7 +249,7 @@ impl Driver {
                 .get(&format!("/containers/json?all=true&filters={filters}"))
                 .await
         };
-        let listed: Result<Result<Vec<Listed>>, _> = tokio::time::timeout(LIST_TIMEOUT, list).await;
+        let listed: Result<Result<Vec<Listed>>, _> = tokio::time::timeout(timeout, list).await;
         let listed = listed.unwrap_or_else(|late| Err(late.into()));
         let mut listed = listed
             .inspect_err(|error| debug!(%error, "can't list Docker's containers"))
