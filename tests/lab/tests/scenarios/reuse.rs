@@ -65,3 +65,26 @@ fn a_client_port_reused_for_another_host_is_answered() {
         }
     }
 }
+
+#[test]
+fn a_client_port_is_answered_by_the_next_container_with_the_same_address() {
+    let lab = Lab::new("reuse-successor");
+    let host = lab.host("h1", &lab.subnet("a"));
+    host.up(&[]);
+    let outside = lab.host("outside", &lab.subnet("o"));
+    outside
+        .run(&["sysctl", "-w", "net.ipv4.tcp_max_tw_buckets=0"])
+        .ok();
+    let (from, to) = (
+        format!("{}:4000", outside.v4()),
+        format!("{}:8080", host.v4()),
+    );
+
+    for name in ["old", "new"] {
+        let web = host.serve_with(name, &["--ip", "10.32.0.9", "-p", "8080:80"]);
+        lab.wait(name, 20, || outside.tool(&["ask", "tcp", &to]).is_ok());
+        let answer = outside.tool(&["ask", "tcp", &to, "--from", &from]).ok();
+        assert!(answer.starts_with(name), "{answer}");
+        web.stop();
+    }
+}

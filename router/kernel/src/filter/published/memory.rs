@@ -69,12 +69,12 @@ impl From<[u64; 2]> for Secret {
     }
 }
 
-/// Returns a line without its connections to these devices, or `None` if it has none.
-pub(crate) fn without(line: &[u8], devices: &BTreeSet<u32>) -> Option<Vec<u8>> {
+/// Returns a line without its connections to other devices than these, or `None` if it has none.
+pub(crate) fn only_to(line: &[u8], devices: &BTreeSet<u32>) -> Option<Vec<u8>> {
     let (entries, _) = line.as_chunks();
     let left = entries.iter().map(|entry| {
         let known = u64::from_ne_bytes(*entry) as i32;
-        let is_removed = known & BY_CARRIER == 0 && devices.contains(&((known & DEVICE) as u32));
+        let is_removed = known & BY_CARRIER == 0 && !devices.contains(&((known & DEVICE) as u32));
         if is_removed { [0; 8] } else { *entry }
     });
     let left: Vec<u8> = left.flatten().collect();
@@ -185,14 +185,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_connections_to_the_devices_are_removed_from_a_line() {
+    fn only_connections_to_other_devices_are_removed_from_a_line() {
         let hash = 5_u64 << KNOWN_BITS;
         let used = hash | 7 | IN_USE as u64;
         let by_carrier = hash | 7 | BY_CARRIER as u64;
         let line = |entries: [u64; 4]| entries.map(u64::to_ne_bytes).concat();
         let before = line([used, by_carrier, 0, hash | 8]);
-        let left = without(&before, &BTreeSet::from([7]));
+        let left = only_to(&before, &BTreeSet::from([8]));
         assert_eq!(left, Some(line([0, by_carrier, 0, hash | 8])));
-        assert_eq!(without(&before, &BTreeSet::from([9])), None);
+        assert_eq!(only_to(&before, &BTreeSet::from([7, 8])), None);
     }
 }

@@ -14,7 +14,7 @@ use weft_model::layout::{HOST_VETH_FAR, UDP_CARRIER, VXLAN_CARRIERS};
 
 use crate::bpf::LINE;
 use crate::error::{Doing, Result};
-use crate::filter::published::memory::{Memory, Secret, without};
+use crate::filter::published::memory::{Memory, Secret, only_to};
 use crate::filter::published::{
     PortTarget, Setting, TARGET_LEN, from_containers, from_host, from_peers, target,
 };
@@ -131,7 +131,7 @@ impl PublishedPath {
             }
         };
         installed.update_targets(devices, wanted)?;
-        installed.forget_limited(devices, wanted)?;
+        installed.forget_outdated(devices, wanted)?;
         installed.attach(devices, wanted)?;
         self.installed = Some(installed);
         Ok(true)
@@ -211,25 +211,26 @@ impl Installed {
         Ok(())
     }
 
-    /// Removes connections to containers that have got a limit since. They continue on the slow
-    /// path.
-    fn forget_limited(
+    /// Removes connections to containers that have got a limit since, which continue on the slow
+    /// path. Also removes those to devices that are gone: another container can get the address, and
+    /// a client can use its port again.
+    fn forget_outdated(
         &mut self,
         devices: &BTreeMap<String, u32>,
         wanted: &PublishedPorts,
     ) -> io::Result<()> {
-        let limited = wanted.limited.iter();
-        let limited: BTreeSet<u32> = limited
-            .filter_map(|veth| devices.get(veth).copied())
-            .collect();
-        let outdated = match &self.reached {
-            Some(reached) => reached & &limited,
-            None => limited,
-        };
+        let usable = devices
+            .iter()
+            .filter(|(veth, _)| !wanted.limited.contains(*veth));
+        let usable: BTreeSet<u32> = usable.map(|(_, device)| *device).collect();
 
-        if !outdated.is_empty() {
+        if !self
+            .reached
+            .as_ref()
+            .is_some_and(|reached| reached.is_subset(&usable))
+        {
             for line in (0..LINES as u32).map(u32::to_ne_bytes) {
-                if let Some(left) = without(&self.flows.get(&line)?, &outdated) {
+                if let Some(left) = only_to(&self.flows.get(&line)?, &usable) {
                     self.flows.put(&line, &left)?;
                 }
             }
@@ -237,8 +238,7 @@ impl Installed {
 
         let reached = self.reached.get_or_insert_default();
         reached.extend(self.known.values().map(|port_target| port_target.device));
-        let exist: BTreeSet<u32> = devices.values().copied().collect();
-        reached.retain(|device| exist.contains(device) && !outdated.contains(device));
+        reached.retain(|device| usable.contains(device));
         Ok(())
     }
 
@@ -371,7 +371,7 @@ mod tests {
         entries.resize(LINE, 0);
         installed.flows.put(&line, &entries).unwrap();
         installed.update_targets(&devices, &wanted).unwrap();
-        installed.forget_limited(&devices, &wanted).unwrap();
+        installed.forget_outdated(&devices, &wanted).unwrap();
         let left = installed.flows.get(&line).unwrap();
         [0, 8].map(|at| left[at..at + 8] != [0; 8])
     }
