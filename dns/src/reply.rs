@@ -151,7 +151,11 @@ fn rdata(data: Data, revision: u64) -> Option<RData> {
         Data::Ptr(name) => RData::PTR(PTR(absolute(&name)?)),
         Data::Ns => RData::NS(NS(server_name()?)),
         Data::Soa => RData::SOA(soa(revision)?),
-        Data::Srv { port, target } => RData::SRV(SRV::new(0, 0, port, absolute(&target)?)),
+        Data::Srv {
+            weight,
+            port,
+            target,
+        } => RData::SRV(SRV::new(0, weight, port, absolute(&target)?)),
     })
 }
 

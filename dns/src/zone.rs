@@ -4,8 +4,8 @@
 //! to the client's Compose project (`project.rs`):
 //!
 //! 1. The service of that name: its ready containers in the client's internal networks, or its VIP.
-//! 2. The endpoints of that name in the client's networks that answer and are not draining,
-//!    shuffled. Hosts see all networks.
+//! 2. The endpoints of that name in the client's networks that get new connections
+//!    ([`View::replicas_by_name`]), shuffled. Hosts see all networks.
 //! 3. The addresses from `weft dns add`, whose names may also have dots.
 //!
 //! | other name | answer |
@@ -60,6 +60,9 @@ pub const DOMAIN: &str = "weft.internal";
 pub const TTL: u32 = 5;
 /// Maximum number of addresses per family in an answer, so that it fits in a TCP message.
 const MAX_ADDRESSES: usize = 1000;
+/// Weight in SRV records of a backend with the weight 1. HAProxy divides weights by this number,
+/// and sends nothing to servers with the weight 0.
+const SRV_WEIGHT_UNIT: u16 = 256;
 
 /// Record types that the zone distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,6 +92,7 @@ pub enum Data {
     /// The zone's name server, `dns.weft.internal`.
     Ns,
     Srv {
+        weight: u16,
         port: u16,
         /// Without the final dot.
         target: String,
@@ -127,13 +131,29 @@ struct Addresses {
 pub enum ClientKind {
     /// A host, which sees the endpoints of all networks.
     Host,
-    /// A container, which sees those of its networks. Empty for a container that was removed.
-    Container(BTreeSet<NetworkName>),
+    /// A container, which sees those of its networks.
+    Container(Interfaces),
     /// A container of this compose project.
-    Project(BTreeSet<NetworkName>, Arc<Project>),
+    Project(Interfaces, Arc<Project>),
     /// A Kubernetes pod. It gets only names below the cluster's domain, so that none shadows a name
     /// of Kubernetes.
-    Pod(BTreeSet<NetworkName>),
+    Pod(Interfaces),
+}
+
+/// A container's place in the cluster. Empty for a container that was removed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Interfaces {
+    pub networks: BTreeSet<NetworkName>,
+    pub addresses: Vec<Ipv4Addr>,
+}
+
+impl Interfaces {
+    pub fn of(endpoints: &[&Endpoint]) -> Self {
+        Self {
+            networks: endpoints.iter().map(|e| e.network.clone()).collect(),
+            addresses: endpoints.iter().map(|e| e.ip).collect(),
+        }
+    }
 }
 
 impl ClientKind {
@@ -141,7 +161,23 @@ impl ClientKind {
         match self {
             ClientKind::Host => true,
             ClientKind::Container(own) | ClientKind::Project(own, _) | ClientKind::Pod(own) => {
-                own.contains(network)
+                own.networks.contains(network)
+            }
+        }
+    }
+
+    /// Whether the client is this container. While its record lacks its names, a replica counts too.
+    fn is(&self, endpoint: &Endpoint) -> bool {
+        match self {
+            ClientKind::Host => false,
+            ClientKind::Container(own) | ClientKind::Pod(own) => {
+                own.addresses.contains(&endpoint.ip)
+            }
+            ClientKind::Project(own, project) => {
+                let names = endpoint.names.iter();
+                let local = names.filter_map(|name| project.local.get(name.as_str()));
+                let mut addresses = local.flatten().chain([&endpoint.ip]);
+                addresses.any(|ip| own.addresses.contains(ip))
             }
         }
     }
@@ -200,11 +236,14 @@ impl Zone {
 
         let mut networks = self.view.networks.iter();
         let network = networks.find(|network| network.contains(ip));
-        let networks = network.iter().map(|network| network.name.clone()).collect();
+        let interfaces = Interfaces {
+            networks: network.iter().map(|network| network.name.clone()).collect(),
+            addresses: vec![ip],
+        };
         if self.index.own_pods.contains(&ip) {
-            ClientKind::Pod(networks)
+            ClientKind::Pod(interfaces)
         } else {
-            ClientKind::Container(networks)
+            ClientKind::Container(interfaces)
         }
     }
 
@@ -252,15 +291,15 @@ impl Zone {
     /// Identifies a container of this host by its endpoints.
     pub fn container(&self, endpoints: &BTreeSet<EndpointId>) -> ClientKind {
         let own: Vec<&Endpoint> = self.own(endpoints).collect();
-        let networks = own.iter().map(|endpoint| endpoint.network.clone());
+        let interfaces = Interfaces::of(&own);
         if own.iter().any(|endpoint| endpoint.is_pod()) {
-            return ClientKind::Pod(networks.collect());
+            return ClientKind::Pod(interfaces);
         }
         let mut projects = own.iter().filter_map(|e| e.project());
         if let Some(project) = projects.next() {
-            return ClientKind::Project(networks.collect(), Arc::new(Project::named(project)));
+            return ClientKind::Project(interfaces, Arc::new(Project::named(project)));
         }
-        ClientKind::Container(networks.collect())
+        ClientKind::Container(interfaces)
     }
 
     /// Answers a query for a name (labels in any case, leftmost first). `seed` decides the order of
@@ -371,9 +410,10 @@ impl Zone {
                 continue;
             }
             match &backends {
-                None => records.push(srv(offered.port, &service.spec.name)),
+                None => records.push(srv(1, offered.port, &service.spec.name)),
                 Some(backends) => {
-                    records.extend(backends.iter().map(|e| srv(offered.target, &e.id)))
+                    let of_backend = |e: &&Endpoint| srv(service.weight(e), offered.target, &e.id);
+                    records.extend(backends.iter().map(of_backend));
                 }
             }
         }
@@ -491,8 +531,9 @@ fn hyphenated(name: &str) -> String {
     name.replace('_', "-")
 }
 
-fn srv(port: u16, name: &impl Display) -> Data {
+fn srv(weight: u16, port: u16, name: &impl Display) -> Data {
     Data::Srv {
+        weight: weight.saturating_mul(SRV_WEIGHT_UNIT),
         port,
         target: format!("{name}.{DOMAIN}"),
     }

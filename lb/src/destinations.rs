@@ -18,6 +18,8 @@ pub struct Destinations {
     /// Awaited endpoints that have a substitute without a service: containers that publish ports
     /// themselves, and outside targets.
     replaced: BTreeSet<Ipv4Addr>,
+    /// VIP and backend, where the service refuses unready backends and another one is ready.
+    pub(crate) demoted: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
 }
 
 impl Destinations {
@@ -26,6 +28,7 @@ impl Destinations {
         if view.awaited.is_empty() {
             return Self {
                 existing,
+                demoted: demoted(view),
                 ..Self::default()
             };
         }
@@ -44,6 +47,7 @@ impl Destinations {
             awaited: view.awaited.iter().map(|e| e.ip).collect(),
             served: served.map(|service| service.vip).collect(),
             replaced: replicas.map(|e| e.ip).chain(targets.into_keys()).collect(),
+            demoted: demoted(view),
         }
     }
 
@@ -54,10 +58,15 @@ impl Destinations {
             || !before.existing.is_subset(&self.existing)
             || !self.served.is_subset(&before.served)
             || !self.replaced.is_subset(&before.replaced)
+            || !self.demoted.is_subset(&before.demoted)
     }
 
     pub(crate) fn exists(&self, ip: Ipv4Addr) -> bool {
         self.existing.contains(&ip)
+    }
+
+    pub(crate) fn is_demoted(&self, vip: Ipv4Addr, backend: Ipv4Addr) -> bool {
+        self.demoted.contains(&(vip, backend))
     }
 
     /// Whether a flow waits for the host of its backend. `service` is the VIP of the service that
@@ -69,4 +78,18 @@ impl Destinations {
         };
         self.awaited.contains(&backend) && !has_substitute
     }
+}
+
+/// Returns the failing backends of services whose check selects a leader. A pool of connections
+/// would otherwise stay with the former leader.
+fn demoted(view: &View) -> BTreeSet<(Ipv4Addr, Ipv4Addr)> {
+    let mut demoted = BTreeSet::new();
+    for service in &view.services {
+        if service.refuses_unready() && view.can_take_over(service) {
+            let backends = view.selected(service).into_iter();
+            let failing = backends.filter(|e| view.has_failed_check(service, e));
+            demoted.extend(failing.map(|e| (service.vip, e.ip)));
+        }
+    }
+    demoted
 }

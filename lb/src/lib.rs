@@ -13,20 +13,27 @@
 
 #![forbid(unsafe_code)]
 
+mod balance;
 mod destinations;
+mod frontend;
 pub mod maglev;
 mod plan;
 mod render;
+mod retry;
 mod shares;
 mod sources;
 mod stale;
 
+pub use balance::Balance;
 pub use destinations::Destinations;
-pub use plan::{Balance, Frontend, LbPlan, PreviousPlan, next_plan, plan};
+pub use frontend::Frontend;
+pub use plan::{LbPlan, PreviousPlan, next_plan, plan};
 pub use render::HASH_SEED;
 pub use render::host::host_fragment;
 pub use render::netns::{
     ASKS_HOST, ASKS_VIP, PUBLISHED_RANGES, PUBLISHED4, PUBLISHED6, netns_fragment,
 };
+pub use render::retry::REFUSED;
+pub use retry::RetryPlan;
 pub use sources::{Sources, Target};
 pub use stale::{CurrentRules, may_move_flows};

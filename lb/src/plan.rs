@@ -14,54 +14,10 @@ use weft_model::ports::PortTable;
 use weft_model::view::{View, changed_services};
 use weft_model::{AddressPlan, NodeId, PeerNumber, Proto};
 
+use crate::balance::{Balance, Balancer};
+use crate::frontend::Frontend;
+use crate::retry::RetryPlan;
 use crate::sources::{self, Sources, Target};
-use crate::{maglev, shares};
-
-/// A port of a VIP, or a range of ports that keep their numbers. Single ports are sorted before
-/// ranges.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Frontend {
-    /// Number of ports in the range.
-    pub count: u16,
-    /// IPv4 address. The IPv6 address is derived from it.
-    pub vip: Ipv4Addr,
-    pub proto: Proto,
-    /// The port, or the first one of the range.
-    pub port: u16,
-}
-
-impl Frontend {
-    /// Creates a frontend for a single port.
-    pub fn one(vip: Ipv4Addr, proto: Proto, port: u16) -> Self {
-        Self {
-            count: 1,
-            vip,
-            proto,
-            port,
-        }
-    }
-
-    pub fn is_range(&self) -> bool {
-        self.count > 1
-    }
-
-    pub fn span(&self) -> Span {
-        Span::new(self.proto, self.port, self.count)
-    }
-}
-
-/// The backends of a [`Frontend`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Balance {
-    /// Port of the backends. Ranges keep the port number.
-    pub target: u16,
-    /// Backends sorted by address, with their shares.
-    pub shares: Vec<(Ipv4Addr, u16)>,
-    /// Their Maglev table, which maps slots to backends. Never empty.
-    pub table: Arc<[Ipv4Addr]>,
-    /// How long a client returns to the same backend. `None` without session affinity.
-    pub affinity_secs: Option<u32>,
-}
 
 /// Maximum number of published ports that the host translates directly to containers. Each has its
 /// own rule with all slots, which nft(8) parses again after every change on the host.
@@ -99,6 +55,7 @@ pub struct LbPlan {
     /// Published ports of this host's containers, whichever node the client connects to.
     pub targets: BTreeSet<Target>,
     pub sources: Sources,
+    pub retry: RetryPlan,
 }
 
 /// Returns the published ports at each address of the host. A port published at one address takes
@@ -142,9 +99,11 @@ impl PreviousPlan<'_> {
         let same_view = before.endpoints == view.endpoints
             && before.draining == view.draining
             && before.abilities == view.abilities
+            && before.networks == view.networks
             && member_states(before).eq(member_states(view));
         let same_host = self.local.host_addrs == local.host_addrs
-            && self.local.own_networks == local.own_networks;
+            && self.local.own_networks == local.own_networks
+            && self.local.retries.refusing == local.retries.refusing;
         same_view && same_host
     }
 }
@@ -173,6 +132,7 @@ pub fn next_plan(view: &View, local: &LocalFacts, last: Option<PreviousPlan>) ->
         } else {
             BTreeSet::new()
         },
+        retry: RetryPlan::of(&services, &local.retries.watched),
         services,
         published,
         exceptions: exceptions(&table),
@@ -278,7 +238,7 @@ impl LbPlan {
 
 /// Whether the frontend has its own chains.
 pub(crate) fn has_chain(at: &Frontend, balance: &Balance) -> bool {
-    at.is_range() || balance.affinity_secs.is_some()
+    at.is_range() || balance.affinity_secs.is_some() || balance.clients.is_some()
 }
 
 fn service_key(at: &Frontend) -> ServiceKey {
@@ -391,56 +351,24 @@ fn add(
     service: &Service,
     last: Option<PreviousPlan>,
 ) {
-    let shares = shares::shares(view, local, service);
-    if shares.is_empty() {
-        return;
-    }
-
-    let affinity_secs = service.affinity_secs();
+    let balancer = Balancer {
+        view,
+        local,
+        service,
+    };
     for forwarded in forwarded_ports(service) {
         let at = frontend(service, forwarded);
         let Entry::Vacant(entry) = found.entry(at) else {
             continue;
         };
 
-        let with_same_table = last
-            .and_then(|last| last.plan.services.get(&at))
-            .filter(|known| {
-                known.shares == shares && known.affinity_secs.is_some() == affinity_secs.is_some()
-            });
-        if let Some(known) = with_same_table
-            && known.target == forwarded.target
-            && known.affinity_secs == affinity_secs
-        {
-            entry.insert(known.clone());
-            continue;
+        let known = last.and_then(|last| last.plan.services.get(&at));
+        if let Some(balance) = balancer.balance(at, forwarded, known.map(Arc::as_ref)) {
+            // Later comparisons are fast if an unchanged balance is the same object.
+            let unchanged = known.filter(|known| ***known == balance).cloned();
+            entry.insert(unchanged.unwrap_or_else(|| Arc::new(balance)));
         }
-
-        let table = match with_same_table {
-            Some(known) => known.table.clone(),
-            None => maglev::table(&shares, identity(at, affinity_secs)).into(),
-        };
-        entry.insert(Arc::new(Balance {
-            target: forwarded.target,
-            table,
-            shares: shares.clone(),
-            affinity_secs,
-        }));
     }
-}
-
-/// Returns a number that distinguishes the tables of different services. It is the same on every
-/// node. With session affinity, all ports of a service share it, so that a client gets the same
-/// backend at each.
-fn identity(at: Frontend, affinity_secs: Option<u32>) -> u64 {
-    if affinity_secs.is_some() {
-        return u64::from(u32::from(at.vip)) << 32;
-    }
-    let proto = match at.proto {
-        Proto::Tcp => 0,
-        Proto::Udp => 1 << 16,
-    };
-    u64::from(u32::from(at.vip)) << 32 | proto | u64::from(at.port)
 }
 
 fn published(table: &PortTable<'_>) -> BTreeMap<Published, Frontend> {

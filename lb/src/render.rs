@@ -5,6 +5,7 @@ mod affinity;
 pub(crate) mod host;
 pub(crate) mod netns;
 mod relay;
+pub(crate) mod retry;
 mod sources;
 
 use std::net::IpAddr;
@@ -13,7 +14,8 @@ use weft_model::Proto;
 use weft_model::nftables::Family;
 use weft_model::objects::Span;
 
-use crate::plan::{Frontend, LbPlan};
+use crate::frontend::Frontend;
+use crate::plan::LbPlan;
 
 /// Seed of the kernel's hash over a client's address and port ("weft" in ASCII). All nodes must use
 /// the same.

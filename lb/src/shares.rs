@@ -8,19 +8,23 @@ use weft_model::host::LocalFacts;
 use weft_model::objects::{Endpoint, Prefer, Service};
 use weft_model::view::View;
 
-/// Returns the ready backends with their shares, sorted by address. If the service prefers local or
+/// Returns the chosen backends with their shares, sorted by address. If the service prefers local or
 /// near backends, only those are returned, unless there are none.
-pub(crate) fn shares(view: &View, local: &LocalFacts, service: &Service) -> Vec<(Ipv4Addr, u16)> {
-    let ready = view.backends(service);
+pub(crate) fn shares(
+    view: &View,
+    local: &LocalFacts,
+    service: &Service,
+    ready: &[&Endpoint],
+) -> Vec<(Ipv4Addr, u16)> {
     let preferred: Vec<&Endpoint> = match service.prefers() {
         Prefer::Any => Vec::new(),
-        Prefer::Local => on_nodes(&ready, |node| node == view.me),
-        Prefer::Near => on_nodes(&ready, |node| node == view.me || is_near(view, local, node)),
+        Prefer::Local => on_nodes(ready, |node| node == view.me),
+        Prefer::Near => on_nodes(ready, |node| node == view.me || is_near(view, local, node)),
     };
     let chosen = if preferred.is_empty() {
         ready
     } else {
-        preferred
+        &preferred
     };
 
     let shares = chosen.iter().map(|e| (e.ip, service.weight(e)));

@@ -5,7 +5,10 @@
 //!
 //! | event | UDP | TCP |
 //! |---|---|---|
-//! | the backend is excluded, not ready or silent | moves to another backend | stays |
+//! | the backend is stopping, or a drain waits for it | stays | stays |
+//! | it is drained, or not ready | moves to another backend | stays |
+//! | it fails the check of a service that refuses unready backends, and another is ready | moves | is reset |
+//! | it is silent, or has left the service | moves | stays; an unanswered SYN moves |
 //! | its host is down, and no other backend is ready | stays if there is no other | stays |
 //! | its host is down, and another backend is ready or a minute has passed | moves | is reset |
 //! | the backend is gone, or its host was removed | moves to another backend | is reset |
@@ -16,12 +19,14 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use weft_model::Proto;
-use weft_model::host::Tracked;
+use weft_model::host::{TcpPhase, Tracked};
 use weft_model::objects::Published;
 use weft_model::ports;
 
+use crate::balance::Balance;
 use crate::destinations::Destinations;
-use crate::plan::{Balance, Frontend, LbPlan};
+use crate::frontend::Frontend;
+use crate::plan::LbPlan;
 
 /// The current rules, for comparison with tracked flows.
 pub struct CurrentRules<'a> {
@@ -29,25 +34,30 @@ pub struct CurrentRules<'a> {
     destinations: &'a Destinations,
 }
 
-/// Whether the change between two plans may have made flows stale. Only UDP matters, because TCP
-/// flows end with their backend, which is not part of a plan. This avoids reading all flows after
-/// other changes. Additional backends don't move existing flows.
+/// Whether the change between two plans may have made flows stale. This avoids reading all flows
+/// after other changes. Additional backends don't move existing flows.
 pub fn may_move_flows(old: &LbPlan, new: &LbPlan) -> bool {
-    udp(old).any(|(at, before)| has_lost_backend(before, new.services.get(at)))
+    let mut frontends = old.services.iter();
+    frontends.any(|(at, before)| has_lost_backend(at.proto, before, new.services.get(at)))
         || udp(new).any(|(at, _)| !old.services.contains_key(at))
         || is_published_differently(old, new)
 }
 
-fn has_lost_backend(before: &Arc<Balance>, now: Option<&Arc<Balance>>) -> bool {
+fn has_lost_backend(proto: Proto, before: &Arc<Balance>, now: Option<&Arc<Balance>>) -> bool {
     let Some(now) = now else {
-        return true;
+        return proto == Proto::Udp;
     };
     if now == before {
         return false;
     }
 
-    let remaining: BTreeSet<&Ipv4Addr> = now.shares.iter().map(|(ip, _)| ip).collect();
-    now.target != before.target || before.shares.iter().any(|(ip, _)| !remaining.contains(ip))
+    let usable = |balance: &Balance| -> BTreeSet<Ipv4Addr> {
+        match proto {
+            Proto::Tcp => balance.candidates().collect(),
+            Proto::Udp => balance.chosen().chain(balance.finishing.clone()).collect(),
+        }
+    };
+    now.target != before.target || !usable(before).is_subset(&usable(now))
 }
 
 fn is_published_differently(old: &LbPlan, new: &LbPlan) -> bool {
@@ -83,24 +93,46 @@ impl<'a> CurrentRules<'a> {
         let is_balanced =
             flow.translated_to != flow.to && translated_to.is_some_and(|ip| !self.is_virtual(ip));
         if flow.proto == Proto::Tcp {
-            return is_balanced
-                && translated_to.is_some_and(|ip| !self.destinations.exists(ip))
-                && !self.awaits_backend(flow);
+            return is_balanced && translated_to.is_some_and(|ip| self.ends_connection(flow, ip));
         }
 
         match self.frontend(flow.proto, flow.to) {
             None => is_balanced && self.is_ours(flow.to.ip()) && !self.awaits_backend(flow),
             Some((balance, target)) => {
-                let is_backend = translated_to.is_some_and(|ip| balance.table.contains(&ip));
+                let is_backend = translated_to.is_some_and(|ip| {
+                    balance.table.contains(&ip) || balance.finishing.contains(&ip)
+                });
                 !is_backend || target != flow.translated_to.port()
             }
         }
+    }
+
+    fn ends_connection(&self, flow: &Tracked, backend: Ipv4Addr) -> bool {
+        let is_gone = !self.destinations.exists(backend) && !self.awaits_backend(flow);
+        let is_demoted = self
+            .vip_and_port(flow.proto, flow.to)
+            .is_some_and(|(vip, _)| self.destinations.is_demoted(vip, backend));
+        is_gone || is_demoted || self.waits_in_vain(flow, backend)
+    }
+
+    /// Whether the client would repeat its SYN to a backend that the frontend no longer has.
+    fn waits_in_vain(&self, flow: &Tracked, backend: Ipv4Addr) -> bool {
+        flow.phase == Some(TcpPhase::Unanswered)
+            && self
+                .frontend(flow.proto, flow.to)
+                .is_some_and(|(balance, _)| balance.candidates().all(|ip| ip != backend))
     }
 
     /// Whether the plan can affect flows in the host's namespace. Reading them may be expensive,
     /// because the host may track many others.
     pub fn concern_host(&self) -> bool {
         published_udp(self.plan).next().is_some()
+    }
+
+    /// Whether connections that the host has translated directly may have to end.
+    pub fn demote_local_backend(&self) -> bool {
+        let mut demoted = self.destinations.demoted.iter();
+        demoted.any(|(_, backend)| self.plan.local.contains(backend))
     }
 
     /// Whether a flow in the host's namespace no longer matches the rules. There, published ports
@@ -116,9 +148,8 @@ impl<'a> CurrentRules<'a> {
 
         let translated_to = self.inside(flow.translated_to.ip());
         if flow.proto == Proto::Tcp {
-            // Was translated directly to a container that is gone.
-            return translated_to
-                .is_some_and(|ip| !self.is_virtual(ip) && !self.destinations.exists(ip));
+            let container = translated_to.filter(|ip| !self.is_virtual(*ip));
+            return container.is_some_and(|ip| self.ends_connection(flow, ip));
         }
 
         let mut relayed = self.plan.relayed_ipv6.iter().flatten();
@@ -192,7 +223,7 @@ mod tests {
     use weft_model::host::LocalFacts;
     use weft_model::objects::{
         Abilities, Check, Endpoint, HEALTH_LABEL, HealthCheck, Liveness, Member, ServicePort,
-        ServiceSpec,
+        ServiceSpec, WhenUnready,
     };
     use weft_model::view::View;
     use weft_model::{AddressPlan, ClusterId, EndpointId, Label, NodeId};
@@ -315,6 +346,47 @@ mod tests {
     }
 
     #[test]
+    fn connections_leave_a_former_leader_only_if_the_service_refuses_unready_backends() {
+        let mut view = view();
+        view.abilities.insert(ME, Abilities::OURS);
+        Arc::make_mut(&mut view.services[0]).spec.health = Some(HealthCheck::new(Check::Tcp));
+        set_health(&mut view, "log=failing@1");
+        let leader = (HEALTH_LABEL.to_owned(), "log=ready@1".to_owned());
+        let mut without_leader = view.clone();
+        view.endpoints[1].labels.extend([leader]);
+
+        let mut refusing = view.clone();
+        for view in [&mut refusing, &mut without_leader] {
+            Arc::make_mut(&mut view.services[0]).spec.when_unready = Some(WhenUnready::Refuse);
+        }
+        assert_ends(&view, &refusing, Proto::Tcp);
+        assert_ends(&without_leader, &refusing, Proto::Tcp);
+    }
+
+    #[test]
+    fn udp_flows_stay_until_the_wait_of_a_drain_ends() {
+        let [mut waiting, mut drained] = [view(), view()];
+        set_health(&mut waiting, "*=draining@1;*=draining@1:stopping");
+        set_health(&mut drained, "*=draining@1");
+        let moves = |view| is_stale(view, Proto::Udp, "10.47.0.2:53", "10.32.0.7:1053");
+        assert_eq!([moves(&waiting), moves(&drained)], [false, true]);
+        assert!(may_move_flows(&planned(&waiting), &planned(&drained)));
+    }
+
+    #[test]
+    fn only_an_unanswered_syn_moves_when_its_backend_leaves_the_service() {
+        let mut left = view();
+        left.endpoints[0].names.clear();
+        let (plan, destinations) = (planned(&left), Destinations::of(&left));
+        let moves = [TcpPhase::Unanswered, TcpPhase::Established].map(|phase| {
+            let mut flow = flow(Proto::Tcp, "10.47.0.2:53", "10.32.0.7:1053");
+            flow.phase = Some(phase);
+            CurrentRules::new(&plan, &destinations).is_stale(&flow)
+        });
+        assert_eq!(moves, [true, false]);
+    }
+
+    #[test]
     fn the_host_deletes_connections_to_containers_that_are_gone() {
         let mut view = view();
         let is_stale = |view: &View, translated_to: &str| {
@@ -402,12 +474,13 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_tcp_ports_move_no_flow() {
+    fn changes_of_tcp_ports_matter_only_if_a_backend_is_lost() {
         let mut all = view();
         Arc::make_mut(&mut all.services[0]).spec.ports.remove(0);
         let mut one = all.clone();
         one.endpoints.pop();
-        assert!(!may_move_flows(&planned(&all), &planned(&one)));
+        assert!(may_move_flows(&planned(&all), &planned(&one)));
+        assert!(!may_move_flows(&planned(&one), &planned(&all)));
         one.services.clear();
         assert!(!may_move_flows(&planned(&one), &planned(&all)));
     }

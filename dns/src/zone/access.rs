@@ -59,8 +59,8 @@ impl Zone {
         project: Option<Arc<Project>>,
     ) -> Client {
         let client_kind = match (self.container(endpoints), project) {
-            (ClientKind::Container(networks) | ClientKind::Project(networks, _), Some(project)) => {
-                ClientKind::Project(networks, project)
+            (ClientKind::Container(own) | ClientKind::Project(own, _), Some(project)) => {
+                ClientKind::Project(own, project)
             }
             (client_kind, _) => client_kind,
         };

@@ -22,13 +22,14 @@ pub(super) struct Index {
     containers: Vec<(u64, u32)>,
     /// Hashes of the names that Compose projects have on any member, each with its project.
     project_names: HashSet<u64>,
+    /// Positions of the services for `endpoint_mode: vip`, by project and name.
+    project_vips: HashMap<String, HashMap<String, Vec<usize>>>,
     hash: RandomState,
     /// Overlay addresses of hosts by name. Two hosts may share a name, which then resolves to both.
     pub(super) nodes: HashMap<String, Vec<Ipv4Addr>>,
     hosts: BTreeSet<Ipv4Addr>,
     /// Overlay address of this host.
     pub(super) own_host: Option<Ipv4Addr>,
-    alive: BTreeSet<NodeId>,
     down: BTreeSet<NodeId>,
     pub(super) own_pods: BTreeSet<Ipv4Addr>,
     /// Subnets of this host's LANs, each with the address of its endpoint.
@@ -67,17 +68,15 @@ impl Index {
         }
         containers.sort_unstable();
 
-        let members = view.members.iter();
-        let alive = members.filter(|m| m.liveness == Liveness::Alive);
         let down = view.members.iter().filter(|m| m.liveness == Liveness::Down);
         Self {
             containers,
             project_names: project_names(view, &hash),
+            project_vips: project_vips(view),
             hash,
             nodes,
             hosts,
             own_host,
-            alive: alive.map(|m| m.id).collect(),
             down: down.map(|m| m.id).collect(),
             own_pods: view.own_pods().collect(),
             own_lans: view
@@ -125,6 +124,13 @@ impl Index {
         self.project_names.contains(&hash)
     }
 
+    /// Returns the positions of the services for a name of a project, one for each network.
+    pub(super) fn vips_of(&self, project: &str, name: &str) -> &[usize] {
+        let names = self.project_vips.get(project);
+        let positions = names.and_then(|names| names.get(name));
+        positions.map(Vec::as_slice).unwrap_or_default()
+    }
+
     /// Whether the client sees a container's names: in its own networks, and where a policy rule
     /// opens the container to one of them.
     pub(super) fn sees(&self, client_kind: &ClientKind, endpoint: &Endpoint) -> bool {
@@ -133,11 +139,9 @@ impl Index {
             || opened.into_iter().any(|network| client_kind.sees(network))
     }
 
-    /// Returns the containers that new connections should go to. In this order, it prefers the
-    /// client's networks, its compose project, hosts that are not down, containers that are not
-    /// draining, and hosts that answer.
+    /// Returns the containers that new connections should go to. It prefers the client's networks,
+    /// and then its Compose project.
     pub(super) fn preferred<'a>(
-        &self,
         view: &View,
         client_kind: &ClientKind,
         endpoints: impl Iterator<Item = &'a Endpoint>,
@@ -147,10 +151,7 @@ impl Index {
         if let ClientKind::Project(_, project) = client_kind {
             prefer(&mut preferred, |e| e.project() == Some(&project.name));
         }
-        prefer(&mut preferred, |e| self.is_up(e));
-        prefer(&mut preferred, |e| !view.is_draining(e));
-        prefer(&mut preferred, |e| self.alive.contains(&e.node));
-        preferred
+        view.replicas_by_name(preferred, |e| client_kind.is(e))
     }
 
     pub(super) fn is_up(&self, endpoint: &Endpoint) -> bool {
@@ -178,6 +179,17 @@ fn project_names(view: &View, hash: &RandomState) -> HashSet<u64> {
         }
     }
     hashes
+}
+
+fn project_vips(view: &View) -> HashMap<String, HashMap<String, Vec<usize>>> {
+    let mut projects: HashMap<String, HashMap<String, Vec<usize>>> = HashMap::new();
+    for (position, service) in view.services.iter().enumerate() {
+        if let Some(vip) = service.spec.project_vip() {
+            let names = projects.entry(vip.project.to_owned()).or_default();
+            names.entry(vip.name.to_owned()).or_default().push(position);
+        }
+    }
+    projects
 }
 
 fn targets(view: &View) -> HashMap<String, Vec<Endpoint>> {

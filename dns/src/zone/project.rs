@@ -7,8 +7,8 @@ use std::net::Ipv4Addr;
 use weft_model::NetworkName;
 use weft_model::objects::{Endpoint, Service, compose_network, query_name};
 
-use super::index::prefer;
-use super::{ClientKind, Reason, Resolution, Target, Zone};
+use super::index::{Index, prefer};
+use super::{ClientKind, Interfaces, Reason, Resolution, Target, Zone};
 
 /// A container's Compose project, with the names that only its own host knows of. All names are as
 /// by [`query_name`].
@@ -72,7 +72,7 @@ impl Zone {
         client_kind: &ClientKind,
         labels: &[&str],
     ) -> Option<Resolution<'_>> {
-        let ClientKind::Project(networks, project) = client_kind else {
+        let ClientKind::Project(Interfaces { networks, .. }, project) = client_kind else {
             return None;
         };
 
@@ -114,6 +114,7 @@ impl Zone {
         }
 
         let is_own = project.names.contains(name)
+            || !self.index.vips_of(&project.name, name).is_empty()
             || self.index.is_project_name(&project.name, name)
             || self
                 .index
@@ -140,6 +141,10 @@ impl Zone {
             }
         }
 
+        if let Some(service) = self.own_vip(client_kind, project, name, scope) {
+            return Target::Service(service).by(Reason::Project);
+        }
+
         let visible = self.index.visible(&self.view, client_kind, name);
         let own = visible
             .filter(|e| project.contains(e))
@@ -147,7 +152,7 @@ impl Zone {
                 Scope::Network(network) => is_called(&e.network, network),
                 Scope::All | Scope::Nearest => true,
             });
-        let mut own = self.index.preferred(&self.view, client_kind, own);
+        let mut own = Index::preferred(&self.view, client_kind, own);
         if matches!(scope, Scope::Nearest) {
             prefer(&mut own, |endpoint| endpoint.node == self.view.me);
         }
@@ -175,6 +180,31 @@ impl Zone {
         let mut own: Vec<&Endpoint> = visible.filter(|e| project.contains(e)).collect();
         prefer(&mut own, |endpoint| self.index.is_up(endpoint));
         Some(of_containers(own))
+    }
+
+    /// Returns the virtual IP of a service with `endpoint_mode: vip` in one of the client's networks.
+    fn own_vip(
+        &self,
+        client_kind: &ClientKind,
+        project: &Project,
+        name: &str,
+        scope: Scope<'_>,
+    ) -> Option<&Service> {
+        let positions = self.index.vips_of(&project.name, name).iter();
+        let services = positions.map(|position| &*self.view.services[*position]);
+        let in_networks = services.filter_map(|service| {
+            let network = self.view.network(service.spec.project_vip()?.network)?;
+            Some((network, service))
+        });
+
+        let usable = in_networks.filter(|(network, _)| match scope {
+            _ if !client_kind.sees(&network.name) => false,
+            Scope::All => true,
+            Scope::Network(wanted) => is_called(&network.name, wanted),
+            Scope::Nearest => false,
+        });
+        let first = usable.min_by_key(|(network, _)| (network.internal, &network.name));
+        first.map(|(_, service)| service)
     }
 
     /// Like Docker, answers from one network, so that no container counts twice.

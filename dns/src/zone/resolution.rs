@@ -7,7 +7,7 @@ use weft_model::objects::{Endpoint, Service};
 use weft_model::view::View;
 use weft_model::{EndpointId, ServiceName};
 
-use super::index::prefer;
+use super::index::{Index, prefer};
 use super::project::is_called;
 use super::unstarted::without_other_projects;
 use super::{ClientKind, Zone, hyphenated};
@@ -189,7 +189,7 @@ impl Zone {
     fn in_network(&self, client_kind: &ClientKind, name: &str, network: &[&str]) -> Vec<&Endpoint> {
         let visible = self.index.visible(&self.view, client_kind, name);
         let members = visible.filter(|endpoint| is_called(&endpoint.network, &network.join(".")));
-        self.index.preferred(&self.view, client_kind, members)
+        Index::preferred(&self.view, client_kind, members)
     }
 
     /// Resolves a single label as the name server, a service, containers or an id, in this order.
@@ -233,7 +233,7 @@ impl Zone {
     /// Containers of a name that new connections should go to.
     fn preferred(&self, client_kind: &ClientKind, name: &str) -> Vec<&Endpoint> {
         let visible = self.index.visible(&self.view, client_kind, name);
-        let mut endpoints = self.index.preferred(&self.view, client_kind, visible);
+        let mut endpoints = Index::preferred(&self.view, client_kind, visible);
         if endpoints.is_empty() {
             // The gateways of an outside target are down.
             let targets = self.index.targets.get(name).into_iter().flatten();

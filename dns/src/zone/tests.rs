@@ -119,6 +119,13 @@ fn apex() -> Option<String> {
     Some(DOMAIN.to_owned())
 }
 
+fn container_at(address: &str, networks: &[&str]) -> ClientKind {
+    ClientKind::Container(Interfaces {
+        networks: networks.iter().map(|name| label(name)).collect(),
+        addresses: vec![address.parse().unwrap()],
+    })
+}
+
 #[test]
 fn a_service_name_takes_precedence_over_container_names() {
     for name in ["web", "web.weft.internal", "WEB.Weft.Internal"] {
@@ -370,15 +377,18 @@ fn a_container_sees_the_endpoints_of_its_own_network_and_a_host_all() {
     }
     let zone = Zone::new(Arc::new(view.clone()), true);
     let from = |text: &str| zone.client_kind(text.parse().unwrap());
-    let blue = ClientKind::Container([label("blue")].into());
-    let default = ClientKind::Container([label("default")].into());
+    let blue = container_at("10.34.0.8", &["blue"]);
+    let default = container_at("10.32.0.10", &["default"]);
     assert_eq!(
         (from("10.32.0.10"), from("10.34.0.8")),
         (default.clone(), blue.clone())
     );
     let twin = view.plan.v6(Ipv4Addr::new(10, 33, 0, 7));
-    assert_eq!(zone.client_kind(twin.into()), blue);
-    assert_eq!(from("10.40.0.1"), ClientKind::Container(BTreeSet::new()));
+    assert_eq!(
+        zone.client_kind(twin.into()),
+        container_at("10.33.0.7", &["blue"])
+    );
+    assert_eq!(from("10.40.0.1"), container_at("10.40.0.1", &[]));
     for host in ["10.32.0.1", "127.0.0.1", "169.254.1.2", "fe80::1"] {
         assert_eq!(from(host), ClientKind::Host, "{host}");
     }
@@ -400,7 +410,7 @@ fn a_container_sees_the_endpoints_of_its_own_network_and_a_host_all() {
             ClientKind::Host,
             default.clone(),
             blue.clone(),
-            ClientKind::Container(BTreeSet::new()),
+            ClientKind::Container(Interfaces::default()),
         ];
         assert_eq!(
             askers.map(|client_kind| ask(&client_kind, name)),
@@ -512,7 +522,7 @@ fn prefixes_and_networks_say_which_of_a_name_are_meant() {
     // Another domain.
     assert_eq!(ask(&zone, "db.red", Kind::A), Answer::Forward);
     assert_eq!(ask(&zone, "all.nobody", Kind::A), Answer::Forward);
-    let other = ClientKind::Container([label("default")].into());
+    let other = container_at("10.32.0.99", &["default"]);
     let labels: [&[u8]; 2] = [b"db", b"blue"];
     assert_eq!(zone.answer(&other, &labels, Kind::A, 1), Answer::Forward);
 }
@@ -565,7 +575,11 @@ fn srv_records_list_a_service_s_ports() {
         Answer::Found(data) => data
             .into_iter()
             .map(|data| match data {
-                Data::Srv { port, target } if target == "web.weft.internal" => port,
+                Data::Srv {
+                    weight: 256,
+                    port,
+                    target,
+                } if target == "web.weft.internal" => port,
                 other => panic!("{other:?}"),
             })
             .collect(),
@@ -600,7 +614,11 @@ fn each_backend_of_a_service_has_a_record_of_its_own() {
             panic!("no records of {name}")
         };
         let at = |record: Data| match record {
-            Data::Srv { port: 8000, target } => sorted(ask(&zone, &target, Kind::A)),
+            Data::Srv {
+                weight: 256,
+                port: 8000,
+                target,
+            } => sorted(ask(&zone, &target, Kind::A)),
             other => panic!("{other:?}"),
         };
         let mut found: Vec<Data> = records.into_iter().flat_map(at).collect();

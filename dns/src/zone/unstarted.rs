@@ -5,7 +5,7 @@
 use weft_model::objects::{Endpoint, PROJECT_LABEL, ProjectService, Service, query_name};
 
 use super::project::is_called;
-use super::{ClientKind, Project, Target, Zone};
+use super::{ClientKind, Interfaces, Project, Target, Zone};
 
 impl Zone {
     /// Whether a name in the client's own file would resolve to another project with this target.
@@ -15,7 +15,7 @@ impl Zone {
         labels: &[&str],
         target: &Target<'_>,
     ) -> bool {
-        let ClientKind::Project(networks, project) = client_kind else {
+        let ClientKind::Project(Interfaces { networks, .. }, project) = client_kind else {
             return false;
         };
 

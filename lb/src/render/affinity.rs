@@ -3,8 +3,8 @@
 //! removed, each host remembers which backend a client had.
 //!
 //! Each backend has a set of clients, which the kernel fills and expires by itself. A client in a
-//! set goes to that backend without using the hash. When a backend gets no more connections, its
-//! set is removed, and its clients are distributed over the others.
+//! set goes to that backend without using the hash. While a backend gets no new connections,
+//! only those of its clients that connect move to another one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -12,7 +12,9 @@ use std::net::Ipv4Addr;
 use weft_model::nftables::{Family, SetKind, Table, anonymous};
 
 use super::{HASH_SEED, dnat, families, name};
-use crate::plan::{Balance, Frontend, LbPlan};
+use crate::balance::Balance;
+use crate::frontend::Frontend;
+use crate::plan::LbPlan;
 
 /// Maximum number of remembered clients per backend. Further clients are assigned by the hash
 /// alone.
@@ -45,7 +47,7 @@ pub(super) fn client_sets(plan: &LbPlan, table: &mut Table) {
             by_vip
                 .entry(at.vip)
                 .or_default()
-                .extend(balance.table.iter());
+                .extend(balance.candidates());
         }
     }
 
@@ -59,14 +61,14 @@ pub(super) fn client_sets(plan: &LbPlan, table: &mut Table) {
     }
 }
 
-/// Adds one chain for the port of a VIP, and one for each of its backends.
-pub(super) fn balance_chains(
+/// Returns the rules for the port of a VIP, and adds a chain for each of its backends.
+pub(super) fn balance_rules(
     plan: &LbPlan,
     at: &Frontend,
     balance: &Balance,
     secs: u32,
     table: &mut Table,
-) {
+) -> Vec<String> {
     let backends: BTreeSet<Ipv4Addr> = balance.table.iter().copied().collect();
     let port = (!at.is_range()).then_some(balance.target);
     for backend in &backends {
@@ -88,6 +90,10 @@ pub(super) fn balance_chains(
 
     let mut rules = Vec::new();
     for Family { ip, version, .. } in families(plan) {
+        rules.extend(balance.standby.iter().map(|backend| {
+            let set = client_set(version, at.vip, *backend);
+            format!("{ip} saddr @{set} delete @{set} {{ {ip} saddr }}")
+        }));
         rules.extend(backends.iter().map(|backend| {
             let set = client_set(version, at.vip, *backend);
             format!("{ip} saddr @{set} goto {}", backend_chain(at, *backend))
@@ -96,5 +102,5 @@ pub(super) fn balance_chains(
             "meta nfproto ipv{version} jhash {ip} saddr mod {size} seed {HASH_SEED:#x} vmap {slots}"
         ));
     }
-    table.chain(name(at), rules);
+    rules
 }

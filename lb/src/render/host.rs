@@ -10,8 +10,11 @@ use weft_model::nftables::{Family, Policy, SetKind, Table, anonymous};
 use weft_model::objects::Published;
 use weft_model::rules;
 
-use super::{HASH_SEED, chain_suffix, dnat, families, relay, skip_exceptions, sources, to_ports};
-use crate::plan::{Frontend, LbPlan};
+use super::{
+    HASH_SEED, chain_suffix, dnat, families, relay, retry, skip_exceptions, sources, to_ports,
+};
+use crate::frontend::Frontend;
+use crate::plan::LbPlan;
 
 /// Renders the balancer's part of the host's table. The base filter decides whether forwarding is
 /// allowed.
@@ -45,6 +48,7 @@ pub fn host_fragment(plan: &LbPlan) -> Table {
     rules.extend(skip_exceptions(plan));
     rules.extend(relay::ipv6_clients(plan, &elsewhere, &mut table));
     published(plan, &mut table, &mut rules);
+    retry::on_host(plan, &mut table);
 
     let hook = "nat hook prerouting priority dstnat";
     table.base_chain("lb_nat", hook, Policy::Accept, rules);

@@ -13,11 +13,14 @@
 //!    ([`LbPlan::in_service_table`]).
 //! 4. `lb_unserved` (prerouting dstnat + 20) refuses packets that are still addressed to a VIP,
 //!    because it has no backend. Otherwise they would end silently in the range's blackhole route.
-//! 5. `lb_hairpin` (postrouting srcnat, 100) changes the source address of a backend that reaches
+//! 5. `lb_forward` and `lb_output` (filter - 5) catch refusals of backends that have an alternative
+//!    (`retry.rs`).
+//! 6. `lb_hairpin` (postrouting srcnat, 100) changes the source address of a backend that reaches
 //!    itself. The chain exists even if it is empty: at this hook, the kernel also assigns a new
 //!    source port if two connections collide. It does not see connections on the fast path, so
 //!    rules replace ports that may collide with theirs ([`TWIN_PORTS`]).
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -30,8 +33,10 @@ use weft_model::nftables::{Family, Policy, SetKind, Table, anonymous};
 use weft_model::objects::Span;
 use weft_model::rules;
 
-use super::{HASH_SEED, affinity, families, name, sources, to_ports};
-use crate::plan::{Balance, Frontend, LbPlan, has_chain, published_at};
+use super::{HASH_SEED, affinity, families, name, retry, sources, to_ports};
+use crate::balance::Balance;
+use crate::frontend::Frontend;
+use crate::plan::{LbPlan, has_chain, published_at};
 use crate::sources::Target;
 
 /// Set of `address . protocol . port` on this host that accept packets from outside the overlay,
@@ -59,6 +64,7 @@ pub fn netns_fragment(plan: &LbPlan) -> Table {
     frontends(plan, &mut table);
     nat(plan, &mut table);
     unserved(plan, &mut table);
+    retry::in_netns(plan, &mut table);
     hairpin(plan, &mut table);
     table
 }
@@ -179,13 +185,36 @@ fn frontends(plan: &LbPlan, table: &mut Table) {
 }
 
 fn balance_chain(plan: &LbPlan, at: &Frontend, balance: &Balance, table: &mut Table) {
-    if let Some(secs) = balance.affinity_secs {
-        return affinity::balance_chains(plan, at, balance, secs, table);
+    // Other clients are refused like those of a virtual IP without backends.
+    let mut rules = Vec::new();
+    for family @ Family { ip, .. } in families(plan) {
+        rules.extend(balance.clients.iter().map(|clients| {
+            let blocks = clients.iter().map(|net| family.block(&plan.plan, *net));
+            format!("{ip} saddr != {} accept", anonymous(blocks))
+        }));
     }
 
+    for (port, exception) in &balance.exceptions {
+        let single = Frontend::one(at.vip, at.proto, *port);
+        balance_chain(plan, &single, exception, table);
+        rules.push(format!("tcp dport {port} goto {}", name(&single)));
+    }
+
+    rules.extend(match balance.affinity_secs {
+        Some(secs) => affinity::balance_rules(plan, at, balance, secs, table),
+        None => hash_rules(plan, at, balance),
+    });
+    table.chain(name(at), rules);
+}
+
+fn hash_rules(plan: &LbPlan, at: &Frontend, balance: &Balance) -> Vec<String> {
     let size = balance.table.len();
     let proto = at.proto;
     // Port ranges keep the port number.
+    let port = match at.is_range() {
+        true => String::new(),
+        false => format!(" : {}", balance.target),
+    };
     let rules = families(plan).map(|family @ Family { ip, .. }| {
         let slots = balance
             .table
@@ -193,9 +222,9 @@ fn balance_chain(plan: &LbPlan, at: &Frontend, balance: &Balance, table: &mut Ta
             .map(|to| family.address(&plan.plan, *to));
         let slots = anonymous(slots.enumerate().map(|(slot, to)| format!("{slot} : {to}")));
         let hash = format!("jhash {ip} saddr . {proto} sport mod {size} seed {HASH_SEED:#x}");
-        format!("dnat {ip} to {hash} map {slots}")
+        format!("meta l4proto {proto} dnat {ip} to {hash} map {slots}{port}")
     });
-    table.chain(name(at), rules.collect());
+    rules.collect()
 }
 
 /// Returns the rules that look up a packet's destination in a verdict map. They match the protocol
@@ -273,14 +302,31 @@ fn unserved(plan: &LbPlan, table: &mut Table) {
 /// Returns the rules that replace the source port of marked connections. Clients that use
 /// [`TWIN_PORTS`] themselves keep their port if it is free, and get another one from that range if
 /// not.
-fn twins(family: &str, range: IpNet) -> [String; 2] {
+fn twins(plan: &LbPlan, family: Family) -> Vec<String> {
+    let (ip, range) = (family.ip, range(plan, family));
     let first = TWIN_PORTS.start();
     let last = TWIN_PORTS.end();
-    let replace = format!("snat {family} to {family} saddr:{first}-{last}");
-    [
-        format!("meta mark and {TWIN_MARK:#x} != 0 meta l4proto tcp {replace}"),
-        format!("{family} saddr != {range} tcp sport {first}-{last} {replace}"),
-    ]
+    let replace = format!("snat {ip} to {ip} saddr:{first}-{last}");
+    let mut rules = rules![
+        "meta mark and {TWIN_MARK:#x} != 0 meta l4proto tcp {replace}",
+        "{ip} saddr != {range} tcp sport {first}-{last} {replace}",
+    ];
+
+    // A repeated SYN can come through the VIP to a container that the host reaches directly. The
+    // fast path would take its replies for those of an earlier connection from the same port.
+    let balances = plan.direct.iter().filter_map(|at| plan.services.get(at));
+    let direct = balances.flat_map(|balance| {
+        let local = balance.chosen().filter(|ip| plan.local.contains(ip));
+        local.map(move |ip| format!("{} . {}", family.address(&plan.plan, ip), balance.target))
+    });
+    let direct: BTreeSet<String> = direct.collect();
+    if !direct.is_empty() {
+        let targets = anonymous(direct);
+        rules.push(format!(
+            "ct status dnat {ip} saddr != {range} {ip} daddr . tcp dport {targets} {replace}"
+        ));
+    }
+    rules
 }
 
 fn hairpin(plan: &LbPlan, table: &mut Table) {
@@ -289,7 +335,7 @@ fn hairpin(plan: &LbPlan, table: &mut Table) {
         let set = format!("lb_self{version}");
         let dns = family.address(&plan.plan, plan.plan.dns4());
         rules.push(format!("{ip} saddr . {ip} daddr @{set} snat {ip} to {dns}"));
-        rules.extend(twins(ip, range(plan, family)));
+        rules.extend(twins(plan, family));
 
         let address = |ip| family.address(&plan.plan, ip);
         let own = plan.local.iter().map(|ip| (*ip, *ip));

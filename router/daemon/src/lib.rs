@@ -54,6 +54,7 @@ struct Daemon {
     multicast: Arc<Multicast>,
     docker: Arc<DockerState>,
     docker_api: Arc<weft_host::docker_api::DockerApi>,
+    entered: Arc<weft_host::services::EnteredConnections>,
     names: name_server::NameServerState,
     names_inside: Arc<NamesInside>,
     ports: Arc<tokio::sync::Mutex<PortServer>>,

@@ -76,6 +76,7 @@ impl Daemon {
     pub(crate) fn services(&self) -> Services {
         Services {
             docker_api: self.docker_api.clone(),
+            entered: self.entered.clone(),
             core: self.core.clone(),
             kernel: self.kernel.clone(),
             weft_netns: self.weft_netns.clone(),

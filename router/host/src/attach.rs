@@ -551,7 +551,7 @@ impl Attacher {
         match outcome.await {
             Ok(forgotten) => {
                 let ended = all.iter().map(|attached| attached.ip);
-                self.kernel.on_ended(ended, forgotten.established);
+                self.kernel.on_ended(ended, forgotten.unfinished);
                 Ok(())
             }
             Err(error) => {

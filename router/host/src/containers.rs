@@ -5,6 +5,7 @@ mod locks;
 pub mod names_inside;
 pub(crate) mod private_names;
 pub(crate) mod project_names;
+pub(crate) mod stops;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -18,6 +19,7 @@ use weft_model::objects::{Attached, Endpoint, Which};
 
 use attachments::Attachments;
 use locks::{NamespaceLock, NamespaceLocks};
+use stops::Stops;
 
 use crate::core_thread::Core;
 use crate::error::ApiError;
@@ -54,6 +56,7 @@ pub struct Containers {
     pub(crate) forgetting: tokio::sync::Mutex<()>,
     /// `None` until all containers were checked once.
     pub(crate) ipv4_only: watch::Sender<Option<Ipv4OnlyPorts>>,
+    pub(crate) stops: Stops,
     /// Notified when a container is attached or detached.
     changes: watch::Sender<()>,
 }
@@ -75,6 +78,7 @@ impl Containers {
             gone: Mutex::default(),
             forgetting: tokio::sync::Mutex::default(),
             ipv4_only: watch::Sender::default(),
+            stops: Stops::default(),
             changes: watch::Sender::default(),
         }
     }
@@ -128,6 +132,14 @@ impl Containers {
         let attachment = self.lock().find(&Which::Id(id)).pop();
         let known = self.driver.container(&id);
         known.or_else(|| attachment?.engine_id())
+    }
+
+    /// Returns the endpoints of the container with this id in its engine.
+    pub(crate) fn endpoints_of(&self, container: &str) -> Vec<EndpointId> {
+        let attachments = self.lock();
+        let all = attachments.all();
+        let own = all.filter(|a| a.engine_id().as_deref() == Some(container));
+        own.map(|attachment| attachment.attached.id).collect()
     }
 
     /// Locks the attachments. Must not be held while waiting.

@@ -13,6 +13,7 @@
 //! | `mounts.rs` | the mounts that hold data |
 //! | `projects.rs` | Compose projects: their networks, and their services on all hosts |
 //! | `hosts_file.rs` | corrects `/etc/hosts` in containers of Docker 28 |
+//! | `replicas.rs` | keeps clients away from containers that start or stop |
 //! | `away.rs` | answers the engine while no daemon runs |
 //! | `state.rs`, `stored.rs` | networks, endpoints and projects of the engine |
 //! | `attach.rs` | creates and removes the containers' interfaces |
@@ -33,6 +34,7 @@ mod networks;
 mod plugin;
 mod ports;
 pub mod projects;
+mod replicas;
 mod scopes;
 mod sidecars;
 mod state;

@@ -60,6 +60,10 @@ pub(crate) struct Config {
     pub(crate) labels: Option<Labels>,
     /// Such as `80/tcp`.
     pub(crate) exposed_ports: Option<BTreeMap<String, serde_json::Value>>,
+    /// Absent for `SIGTERM`. Older versions of podman write a number.
+    pub(crate) stop_signal: serde_json::Value,
+    /// Seconds. Negative for no limit.
+    pub(crate) stop_timeout: Option<i64>,
 }
 
 impl Config {

@@ -228,7 +228,7 @@ impl Externals {
         })
         .await;
         let forgotten = forgotten.map_err(ApiError::internal)?;
-        self.kernel.on_ended([endpoint.ip], forgotten.established);
+        self.kernel.on_ended([endpoint.ip], forgotten.unfinished);
 
         info!(endpoint = %endpoint.id, "detached {}", endpoint.noun());
         Ok(Some(Detached {

@@ -16,6 +16,7 @@ pub(crate) mod lookups;
 pub mod namespaces;
 pub mod pace;
 mod published_path;
+mod refusals;
 pub mod relayed_ports;
 mod routed;
 pub mod thread;

@@ -3,10 +3,11 @@
 pub mod commands;
 pub mod declared;
 mod drain;
-pub mod families;
 pub mod health;
+pub mod listeners;
 pub mod objects;
 mod proxies;
+pub mod stopping;
 
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ use crate::containers::Containers;
 use crate::core_thread::Core;
 use crate::publish::Publisher;
 use crate::reconcile::thread::Kernel;
+pub use drain::EnteredConnections;
 
 /// Handles that are needed to change services, and to check and drain their backends.
 #[derive(Clone)]
@@ -27,4 +29,5 @@ pub struct Services {
     pub containers: Arc<Containers>,
     pub publisher: Publisher,
     pub docker_api: Arc<crate::docker_api::DockerApi>,
+    pub entered: Arc<EnteredConnections>,
 }

@@ -95,6 +95,7 @@ pub use linux::system::worker::NetnsWorker;
 pub use linux::tables::connection_counters::{ConnectionCounters, CountedConnection, Volume};
 pub use linux::tables::nft;
 pub use linux::tables::policy_sets::UnmatchedFlow;
+pub use linux::tables::refusals::RefusalSets;
 pub use linux::tables::rules::Rules;
 pub use linux::tables::services::{ServiceMap, ServiceTable, Slots};
 pub use linux::watch::{KernelEvent, Watch, watch};

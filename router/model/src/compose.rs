@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::homes::ProjectCopies;
 use crate::objects::{
-    CopyRole, NetworkView, ServiceDefinition, ServiceState, Span, compose_network,
+    CopyRole, NetworkView, ServiceDefinition, ServiceSpec, ServiceState, Span, compose_network,
 };
 use crate::{AddressPlan, Label, NetworkName};
 
@@ -139,6 +139,52 @@ pub struct VacateRequest {
     pub services: BTreeSet<String>,
     /// Also the homes of services with data.
     pub with_data: bool,
+}
+
+/// Request to drain containers of this host that a command is about to end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EndingRequest {
+    /// How long to wait for open connections, in milliseconds, by the container's id in Docker.
+    pub containers: BTreeMap<String, u64>,
+    /// Containers that outlast this process get connections again.
+    pub pid: u32,
+}
+
+/// A container of a Compose service on this host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replica {
+    /// Id in Docker.
+    pub id: String,
+    pub name: String,
+    pub service: String,
+    pub state: ServiceState,
+    /// Its `stop_grace_period`.
+    pub stop_timeout_secs: u64,
+    /// It is in one of weft's networks.
+    pub is_on_weft: bool,
+    pub has_anonymous_volume: bool,
+    /// A replica on another host would get its connections.
+    pub has_remote_substitute: bool,
+    /// A container of its service is ready on another host.
+    pub is_served_elsewhere: bool,
+    /// It has a health check of Docker or of weft.
+    pub has_check: bool,
+    /// It runs and passes its checks, and its records say so.
+    pub is_ready: bool,
+    /// TCP ports on which other containers can reach it.
+    pub open_ports: BTreeSet<u16>,
+    /// TCP ports that services or published ports lead to.
+    pub balanced_ports: BTreeSet<u16>,
+}
+
+/// The cluster's virtual IPs for a project, and whether this host can change them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProjectVips {
+    pub services: Vec<ServiceSpec>,
+    pub may_publish: bool,
+    /// Hosts whose containers get the replicas' addresses instead.
+    pub older_hosts: Vec<Label>,
 }
 
 /// Request to take a project on this host back to bridges.

@@ -33,17 +33,38 @@ pub struct Tracked {
     pub translated_to: SocketAddr,
     /// Source address that the server sees.
     pub translated_from: SocketAddr,
-    /// `None` for UDP, and for a connection that is not open yet or has ended.
+    /// `None` for UDP, and for a connection that has ended.
     pub phase: Option<TcpPhase>,
     /// Has a meaning only in weft's namespace, because the host's marks are those of other programs.
     pub via: Via,
 }
 
-/// State of an open TCP connection.
+impl Tracked {
+    /// Whether it is a TCP connection whose handshake is complete, and that has not ended.
+    pub fn is_open(&self) -> bool {
+        self.phase
+            .is_some_and(|phase| phase != TcpPhase::Unanswered)
+    }
+
+    /// Whether an end may know of no close. A policy can drop a FIN, as that of a pod whose object
+    /// is deleted.
+    pub fn has_unaware_end(&self) -> bool {
+        matches!(
+            self.phase,
+            Some(TcpPhase::Established | TcpPhase::CloseUnanswered)
+        )
+    }
+}
+
+/// State of a TCP connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TcpPhase {
+    /// The server has not answered the client's SYN.
+    Unanswered,
     Established,
-    /// One end has closed the connection. The other end may not know that yet.
+    /// One end has closed the connection, and the other has not acknowledged that.
+    CloseUnanswered,
+    /// One end has closed the connection, and the other knows it.
     Closing,
 }
 
@@ -105,6 +126,19 @@ impl Publishing {
     }
 }
 
+/// A TCP port of a backend.
+pub type BackendAddr = std::net::SocketAddrV4;
+
+/// What a host remembers for a few seconds, to send refused connections to other backends.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Retries {
+    /// Backends that have just refused a connection.
+    pub refusing: BTreeSet<BackendAddr>,
+    /// Backends whose refusals the last rules have caught. A refusal can still be on its way when
+    /// its backend has left the rules. Port 0 stands for all ports.
+    pub watched: BTreeSet<BackendAddr>,
+}
+
 /// Facts about one host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LocalFacts {
@@ -137,6 +171,7 @@ pub struct LocalFacts {
     /// The host's rules may forward a published port directly to a local container, because replies
     /// find their way back.
     pub forwards_directly: bool,
+    pub retries: Retries,
     /// Ports of the host's own programs that the cluster may use, and for whom.
     pub host_ports: OpenPorts,
     /// kube-proxy translates addresses in the host's namespace (`--kube-proxy`).

@@ -6,8 +6,8 @@ use crate::admissions::declared_clients;
 use crate::objects::{
     ALLOW_FROM_LABEL, CHECK_LABEL, Check, CheckError, Details, Endpoint, FULL_NAMES_LABEL,
     LOCAL_PORTS_LABEL, Labels, MAX_WEIGHT, POD_LABEL, PORTS_LABEL, PUBLISH_LABEL, PortError,
-    QualifiedName, REPLICATED_LABEL, RuleError, SERVICE_LABEL, Selector, WEFT_PREFIX, WEIGHT_LABEL,
-    common_labels, is_declared, read_allow_from, read_declared_ports,
+    QualifiedName, REPLICATED_LABEL, RuleError, SERVICE_LABEL, SHARE_MOUNTS_LABEL, Selector,
+    WEFT_PREFIX, WEIGHT_LABEL, common_labels, is_declared, read_allow_from, read_declared_ports,
 };
 use crate::view::View;
 use crate::{Label, NameError, ServiceName};
@@ -214,10 +214,14 @@ impl Labelled<'_> {
                 !self.is_of_docker || has_service,
                 NoEffect::PublishWithoutService,
             ),
-            ALIAS_LABEL | NETWORK_LABEL | REPLICATED_LABEL if !self.is_of_docker => {
+            ALIAS_LABEL | NETWORK_LABEL | REPLICATED_LABEL | SHARE_MOUNTS_LABEL
+                if !self.is_of_docker =>
+            {
                 Err(NoEffect::OnlyDocker)
             }
-            REPLICATED_LABEL => require(value.parse::<bool>().is_ok(), NoEffect::NoBoolean),
+            REPLICATED_LABEL | SHARE_MOUNTS_LABEL => {
+                require(value.parse::<bool>().is_ok(), NoEffect::NoBoolean)
+            }
             ALIAS_LABEL => self.check_aliases(value),
             // The driver reports it, because the container may have no endpoint.
             NETWORK_LABEL => Ok(()),

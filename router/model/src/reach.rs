@@ -548,7 +548,8 @@ fn to_published(
     traffic: Traffic,
 ) -> Reach {
     let Entrance { host, address: to } = entrance;
-    let mut backends: Vec<EndpointId> = view.backends(service).iter().map(|e| e.id).collect();
+    let chosen = view.backends_for(service, traffic);
+    let mut backends: Vec<EndpointId> = chosen.iter().map(|e| e.id).collect();
 
     let is_own_address = host.host_addrs.contains(&to) || view.overlay_ip(to).is_some();
 
@@ -608,6 +609,13 @@ fn refusal(
     to: &Endpoint,
     traffic: Traffic,
 ) -> Option<Closed> {
+    if service.spec.project_vip().is_some() && !from.is_host() && from.network != to.network {
+        return Some(Closed::OtherNetwork {
+            from: Some(from.network.clone()),
+            to: Some(to.network.clone()),
+            endpoint: to.id,
+        });
+    }
     if view.closed_network(from.ip).is_none() && view.closed_network(to.ip).is_none() {
         return None;
     }
@@ -633,7 +641,7 @@ pub(crate) fn closed_by(network: &NetworkView) -> Closed {
 fn to_service(view: &View, from: &Endpoint, service: &Service, traffic: Traffic) -> Reach {
     let mut first_refusal = None;
     let mut backends = Vec::new();
-    for to in view.backends(service) {
+    for to in view.backends_for(service, traffic) {
         match refusal(view, from, service, to, traffic) {
             Some(closed) => first_refusal = first_refusal.or(Some(closed)),
             None => backends.push(to.id),

@@ -29,7 +29,7 @@ use crate::sorted_diff::{Change, differing};
 use crate::waits::{Usage, Wait};
 use crate::warning::ClusterWarning;
 use crate::{AddressPlan, ClusterId, EndpointId, NodeId, NodeName, Now};
-pub use backends::drained_nodes;
+pub use backends::{BackendPort, Backends, drained_nodes};
 pub use selection::Selection;
 
 /// State of a peer, as `weft peers` shows it.

@@ -31,7 +31,11 @@ fn run<'a>(view: &'a mut View, project: &str, name: &str, last: u8) -> &'a mut E
 
 fn ask(view: &View, project: &Project, name: &str) -> Answer {
     let networks = [default_network(), compose_network("meet.jitsi")].into();
-    let client = ClientKind::Project(networks, Arc::new(project.clone()));
+    let interfaces = Interfaces {
+        networks,
+        addresses: Vec::new(),
+    };
+    let client = ClientKind::Project(interfaces, Arc::new(project.clone()));
     let labels: Vec<&[u8]> = name.split('.').map(str::as_bytes).collect();
     Zone::new(Arc::new(view.clone()), false).answer(&client, &labels, Kind::A, 0)
 }

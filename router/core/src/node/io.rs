@@ -328,6 +328,16 @@ pub enum Command {
         /// False if they listen on IPv6, too.
         only: bool,
     },
+    /// Store whether a replica of this node listens on the ports of its services.
+    SetListeners {
+        id: EndpointId,
+        listeners: weft_model::objects::Listeners,
+    },
+    /// Store whether an attachment of this node is about to stop.
+    SetStopping {
+        id: EndpointId,
+        is_stopping: bool,
+    },
     /// Stop or resume new connections to an attachment. On a host's own attachment it applies to
     /// all of the host's containers. The answer comes once the record is durable, or for another
     /// node's attachment once that node reports that the change is in force on all members.

@@ -30,7 +30,9 @@ use weft_host::warning::{shared_names, to_warning};
 use weft_inspect::bench;
 use weft_inspect::flows::lines::TopRequest;
 use weft_inspect::flows::tap;
-use weft_model::compose::{ClaimRequest, HoldRequest, LeaveRequest, PlanRequest, VacateRequest};
+use weft_model::compose::{
+    ClaimRequest, EndingRequest, HoldRequest, LeaveRequest, PlanRequest, VacateRequest,
+};
 use weft_model::control::{FindRequest, MAX_BODY, TokenRequest};
 use weft_model::diagnostics::WhyRequest;
 use weft_model::diagnostics::bench::BenchRequest;
@@ -163,6 +165,12 @@ fn router(daemon: Arc<Daemon>) -> Router {
         .route("/v1/compose/engine", get(compose_engine))
         .route("/v1/compose/projects", get(compose_projects))
         .route("/v1/compose/projects/{name}", get(compose_project))
+        .route(
+            "/v1/compose/projects/{name}/replicas",
+            get(compose_replicas),
+        )
+        .route("/v1/compose/projects/{name}/vips", get(compose_vips))
+        .route("/v1/compose/drain", post(compose_drain))
         .route("/v1/compose/plan", post(compose_plan))
         .route("/v1/compose/claim", post(compose_claim))
         .route("/v1/compose/vacate", post(compose_vacate))
@@ -451,6 +459,18 @@ async fn compose_projects(daemon: Shared) -> Answer {
 
 async fn compose_project(daemon: Shared, UrlPath(name): UrlPath<String>) -> Answer {
     json(daemon.docker_driver().project_state(&name)?)
+}
+
+async fn compose_replicas(daemon: Shared, UrlPath(name): UrlPath<String>) -> Answer {
+    json(daemon.docker_driver().replicas(&name).await?)
+}
+
+async fn compose_vips(daemon: Shared, UrlPath(name): UrlPath<String>) -> Answer {
+    json(daemon.docker_driver().project_vips(&name)?)
+}
+
+async fn compose_drain(daemon: Shared, Body(request): Body<EndingRequest>) -> Answer {
+    json(daemon.services().drain_ending(request).await?)
 }
 
 async fn compose_plan(daemon: Shared, Body(plan): Body<PlanRequest>) -> Answer {

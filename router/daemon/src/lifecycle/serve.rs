@@ -25,7 +25,7 @@ use weft_host::publish::proxied;
 use weft_host::reconcile::host_facts::{addresses, docker_bridge, underlay};
 use weft_host::reconcile::pace::ViewPasses;
 use weft_host::reconcile::vxlan;
-use weft_host::services::{declared, families, health};
+use weft_host::services::{declared, health, listeners, stopping};
 use weft_host::system::deadlines::Deadline;
 use weft_host::system::service_manager;
 use weft_host::system::signals::Signals;
@@ -207,10 +207,8 @@ fn spawn_cluster_tasks(
         run_config.run_dir.clone(),
         daemon.weft_netns.path(),
     ));
-    tasks.spawn(families::watch(
-        daemon.core.clone(),
-        daemon.containers.clone(),
-    ));
+    tasks.spawn(listeners::watch(daemon.services()));
+    tasks.spawn(stopping::watch(daemon.services()));
     tasks.spawn(multicast::watch(daemon.multicast.clone(), group_frames));
 
     tasks.spawn(daemon.clone().confirm_disk());

@@ -219,6 +219,8 @@ impl Attacher {
     /// Ends the drain of a container that starts again. It does not wait, because this host may not
     /// be able to write yet.
     pub(crate) fn end_drain(&self, id: EndpointId) {
+        self.containers.stops.end(|marked, _, _| marked == id);
+
         let core = self.core.clone();
         let is_drained = |e: &Endpoint| e.id == id && e.health().draining.is_some();
         if core

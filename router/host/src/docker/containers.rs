@@ -13,13 +13,16 @@ use tokio::sync::MutexGuard;
 use tracing::{debug, info, warn};
 use weft_core::node::{Command, Reply};
 use weft_model::labels::{NETWORK_LABEL, Selected};
-use weft_model::objects::{Endpoint, PORTS_LABEL, PUBLISH_LABEL, WEFT_PREFIX, Which};
+use weft_model::objects::{
+    Endpoint, PORTS_LABEL, PROJECT_LABEL, PUBLISH_LABEL, WEFT_PREFIX, Which,
+};
 use weft_model::view::View;
 use weft_model::{EndpointId, Label, NetworkName};
 
 use super::engine::{Engine, encoded};
 use super::inspected::{Inspected, Listed};
 use super::networks::engine_name;
+use super::replicas::joins_replicas;
 use super::scopes::Scope;
 use super::sidecars::sidecars_of;
 use super::summarize::{port_bindings, summarize};
@@ -87,6 +90,14 @@ impl Driver {
 
             let endpoint = old.unwrap_or(endpoint);
             self.note_replica(&inspected.id, endpoint);
+            if view
+                .own_endpoints()
+                .any(|e| e.id == endpoint && !e.is_described())
+            {
+                let project = labels.get(PROJECT_LABEL).map(String::as_str);
+                let joins = joins_replicas(&view, &names, project);
+                self.announce_start(&view, endpoint, joins).await;
+            }
             let mut details = inspected.details(joined);
             details.sidecars = sidecars_of(&details, &self.private.summaries());
             let details = self.attacher.update_details(endpoint, details);

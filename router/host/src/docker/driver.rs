@@ -22,8 +22,8 @@ use tracing::warn;
 use weft_core::node::{Command, Reply};
 use weft_model::layout::{container_mac, gateway4, gateway6, halves, mac_text};
 use weft_model::objects::{
-    ContainerPorts, Endpoint, EndpointKind, LIMIT_LABELS, Limits, NetworkView, PUBLISH_LABEL,
-    Published, SERVICE_TAG_LABEL, write_container_ports,
+    ContainerPorts, Endpoint, EndpointKind, LIMIT_LABELS, Limits, NetworkView, PROJECT_LABEL,
+    PUBLISH_LABEL, Published, SERVICE_TAG_LABEL, write_container_ports,
 };
 use weft_model::view::View;
 use weft_model::{EndpointId, ErrorKind, NetworkName};
@@ -33,6 +33,7 @@ use super::messages::{
     AddressRequest, EndpointRequest, GENERIC, Interface, InterfaceName, Joined, NetworkRequest,
     PoolRequest, PortBinding, StaticRoute,
 };
+use super::replicas::{has_neighbour_with, joins_replicas};
 use super::scopes::RequestedPorts;
 use super::state::EngineNetwork;
 use super::{ADDRESS_SPACE, Driver, ENGINE_GATEWAY, NOT_YET, WEFT_NETWORK, ports};
@@ -318,6 +319,23 @@ impl Driver {
             Err(error) if !error.is_undecided() => return Err(error.into_api()),
             Err(_) if may_wait && !candidates.is_empty() => return Ok(false),
             _ => {}
+        }
+
+        // A replica must not take the ports from the others before it listens.
+        if view
+            .own_endpoints()
+            .any(|e| e.id == id && !e.is_described())
+        {
+            let is_replica = |candidate: &Candidate| {
+                let project = candidate.labels.get(PROJECT_LABEL).map(String::as_str);
+                joins_replicas(&view, &candidate.names, project)
+            };
+            // Docker lists no containers while it is starting itself.
+            let joins = match candidates.is_empty() {
+                true => has_neighbour_with(&view, id, &ports),
+                false => candidates.iter().all(is_replica),
+            };
+            self.announce_start(&view, id, joins).await;
         }
 
         // A spare copy must not get the ports while its endpoint has no names yet.

@@ -226,6 +226,11 @@ impl Event {
         self.r#type == "network" && ["create", "destroy"].contains(&self.action.as_str())
     }
 
+    /// Returns the number of the signal in the event `kill`.
+    pub(super) fn signal(&self) -> Option<i32> {
+        self.actor.attributes.get("signal")?.parse().ok()
+    }
+
     pub(super) fn is_of_volume(&self) -> bool {
         self.r#type == "volume"
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::path::Path;
+use std::time::Duration;
 
 use weft_model::Proto;
 use weft_model::objects::{ContainerPorts, ServiceState, query_name};
@@ -11,6 +12,11 @@ use super::inspected::{HostPort, Inspected, PortMap};
 use super::ports::DYNAMIC;
 use super::scopes::Binding;
 use crate::engine::summary::{DataMount, Membership, RequestedPort, Summary};
+
+/// Docker's default.
+const STOP_TIMEOUT_SECS: i64 = 10;
+/// Stands for a timeout without a limit.
+const MAX_STOP_TIMEOUT_SECS: u64 = 86_400;
 
 /// `is_ours` gets a network's name and id.
 pub(super) fn summarize(
@@ -45,6 +51,9 @@ pub(super) fn summarize(
     let mut details = container.common_details();
     details.limit_labels();
     let host_config = &container.host_config;
+    let config = &container.config;
+    let stop_timeout = u64::try_from(config.stop_timeout.unwrap_or(STOP_TIMEOUT_SECS));
+    let stop_timeout = stop_timeout.unwrap_or(u64::MAX).min(MAX_STOP_TIMEOUT_SECS);
     Summary {
         details,
         state: state(container),
@@ -61,6 +70,8 @@ pub(super) fn summarize(
         is_temporary: host_config.auto_remove,
         is_restarting: container.state.status == "restarting",
         lacks_endpoint: false,
+        stop_signal: config.stop_signal.as_str().unwrap_or_default().to_owned(),
+        stop_timeout: Duration::from_secs(stop_timeout),
     }
 }
 

@@ -182,6 +182,8 @@ fn handle_event(
     let driver = driver.clone();
     let container = event.container().to_owned();
     match event.action.as_str() {
+        "kill" => return driver.on_signal(&container, event.signal()),
+        "start" => driver.on_start(&container),
         "die" => {
             driver.state.set_warning(&container, None);
             driver.private.stopped(&container);

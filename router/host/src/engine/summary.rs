@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
+use std::time::Duration;
 
 use weft_model::Proto;
 use weft_model::objects::{
@@ -44,6 +45,10 @@ pub(crate) struct Summary {
     pub(crate) is_restarting: bool,
     /// It runs in one of weft's networks, but weft has no endpoint for it, as after `weft reset`.
     pub(crate) lacks_endpoint: bool,
+    /// As the image or the user has written it. Empty for `SIGTERM`.
+    pub(crate) stop_signal: String,
+    /// Time from that signal until the engine kills the container.
+    pub(crate) stop_timeout: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -221,6 +226,8 @@ impl Summary {
             is_temporary: false,
             is_restarting: false,
             lacks_endpoint: false,
+            stop_signal: String::new(),
+            stop_timeout: Duration::ZERO,
         }
     }
 }

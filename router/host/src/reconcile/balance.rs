@@ -148,11 +148,18 @@ impl Balance {
 fn backends(plan: &LbPlan) -> BTreeSet<Backend> {
     let mut backends = BTreeSet::new();
     for (at, balance) in &plan.services {
-        backends.extend(balance.shares.iter().map(|(ip, _)| Backend {
-            ip: *ip,
-            proto: at.proto,
-            port: if at.is_range() { 0 } else { balance.target },
-        }));
+        let exceptions = balance.exceptions.values().flat_map(|one| &one.shares);
+        backends.extend(
+            balance
+                .shares
+                .iter()
+                .chain(exceptions)
+                .map(|(ip, _)| Backend {
+                    ip: *ip,
+                    proto: at.proto,
+                    port: if at.is_range() { 0 } else { balance.target },
+                }),
+        );
     }
     backends
 }

@@ -93,7 +93,7 @@ pub(super) struct Flows {
     host: Arc<Host>,
     notifier: Notifier,
     destinations: Destinations,
-    /// This host's containers.
+    /// This host's containers, without stopped ones.
     local_ips: BTreeSet<Ipv4Addr>,
     /// A container has left since the host's connections were checked. They may be forwarded to
     /// the container directly.
@@ -151,7 +151,8 @@ impl Flows {
         let destinations = Destinations::of(view);
         let may_end_flows = destinations.may_end_flows(&self.destinations);
         self.destinations = destinations;
-        let local_ips = view.own_endpoints().map(|e| e.ip).collect();
+        let running = view.own_endpoints().filter(|e| !e.is_blank());
+        let local_ips = running.map(|e| e.ip).collect();
         self.has_published |= !balance.plan.published.is_empty();
         self.has_container_left |= !self.local_ips.is_subset(&local_ips);
         self.local_ips = local_ips;
@@ -218,7 +219,7 @@ impl Flows {
         let concerns_host = rules.concern_host();
         let must_check_host = concerns_host
             || self.concerned_host != Some(false)
-            || (self.has_container_left && self.has_published);
+            || (self.has_published && (self.has_container_left || rules.demote_local_backend()));
         let outside = if must_check_host {
             self.host
                 .forget_flows(|flow| rules.is_stale_on_host(flow))?

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tracing::{debug, warn};
 use weft_core::carriers::DeviceDown;
 use weft_dns::Lookup;
@@ -23,7 +23,7 @@ use weft_kernel::{
     Rules, ServiceTable, UnmatchedFlow, WeftNetns, address_overlaps, filter, nft, plan_host,
     plan_netns,
 };
-use weft_model::host::{LocalFacts, Publishing, Tracked};
+use weft_model::host::{BackendAddr, LocalFacts, Publishing, Tracked};
 use weft_model::isolation::Isolation;
 use weft_model::layout::VXLAN_PORT;
 use weft_model::nftables::Table;
@@ -47,6 +47,7 @@ use super::jobs::{Basis, InterfaceChange, Job, Jobs, Queue};
 use super::namespaces::{Namespaces, SharedNamespaces};
 use super::pace::{RESYNC_INTERVAL, resync_interval, resync_pause};
 use super::published_path::PublishedPathState;
+use super::refusals::Refusals;
 use super::relayed_ports::RelayedPorts;
 use super::routed::Routed;
 use super::unmatched::Recorded;
@@ -107,6 +108,8 @@ pub struct Kernel {
     /// Revision of the lookups in the packet filter.
     names_applied: Arc<AtomicU64>,
     pub relayed_ipv6: RelayedPorts,
+    /// Backends that have just refused a connection.
+    pub(crate) refusing: watch::Sender<BTreeSet<BackendAddr>>,
 }
 
 /// Results of the last pass.
@@ -165,12 +168,19 @@ impl Kernel {
             lookups: SharedLookups::default(),
             names_applied: Arc::default(),
             relayed_ipv6: RelayedPorts::default(),
+            refusing: watch::Sender::default(),
         };
 
         let ipv6 = weft_kernel::ipv6_available();
         let handle = kernel.clone();
         let saver = Saver::start(record.file.clone(), move || handle.trigger())?;
+        let handle = kernel.clone();
+        let refusals = Refusals::start(&weft_netns, &host, core.clone(), move |backends| {
+            handle.refusing.send_replace(backends);
+            handle.trigger();
+        })?;
         let worker = Worker {
+            refusals,
             vxlan: VxlanDevices::new(weft_netns.clone(), host.clone(), core.clone()),
             fast: FastPathState::new(weft_netns.clone()),
             published_path: PublishedPathState::new(weft_netns.clone()),
@@ -366,6 +376,7 @@ struct Worker {
     isolation: IsolationTables,
     routed: Routed,
     flows: Flows,
+    refusals: Refusals,
     bandwidth: BandwidthLimits,
     connection_limits: ConnectionLimits,
     open_connections: OpenConnections,
@@ -464,6 +475,7 @@ impl Worker {
         let mut facts = self.facts(&view, inputs);
         let reachable = self.routed.reachable(&view);
         let mut balance = Balance::of(&reachable, facts.clone(), self.balance.take());
+        self.refusals.on_plan(&balance.plan);
         self.fast.prepare(&view, &facts, &balance);
         self.isolation.update(&view, &facts, isolation);
 
@@ -555,6 +567,9 @@ impl Worker {
         facts.kube_proxy = inputs.kube_proxy;
         facts.publishing = inputs.publishing;
         facts.forwards_directly = self.published_path.is_active && facts.externals.is_empty();
+        let last_plan = self.balance.as_ref().map(|balance| &balance.plan);
+        facts.retries.watched = self.refusals.watched(last_plan, Instant::now());
+        facts.retries.refusing = self.kernel.refusing.borrow().clone();
 
         let lookups = self.kernel.lookups.lock();
         facts.outside.names = lookups.usable(view, seconds());

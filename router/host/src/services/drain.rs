@@ -5,24 +5,31 @@
 //! endpoint's label --> gossip --> rules of every live host --> each confirms --> connections end
 //! ```
 
+mod chosen;
+mod open;
+
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
+use tokio::task::{JoinSet, spawn_blocking};
 use weft_core::node::{Command, CommandError};
-use weft_kernel::WeftNetns;
+use weft_model::EndpointId;
+use weft_model::compose::EndingRequest;
 use weft_model::diagnostics::Question;
 use weft_model::objects::{
-    Abilities, DrainRequest, Drained, DrainedRow, Endpoint, Liveness, Service, Span, ToDrain, Which,
+    Abilities, DrainRequest, Drained, DrainedRow, Endpoint, Liveness, ToDrain, Which,
 };
 use weft_model::view::View;
-use weft_model::{EndpointId, ErrorKind, NodeId, Proto, refers_to_node};
 
+use self::chosen::{Chosen, chosen};
+pub use self::open::EnteredConnections;
+use self::open::{Served, count_forwarded, count_udp_flows, udp_targets};
 use super::Services;
 use super::proxies::LateProxies;
 use crate::address_owner::node_name;
 use crate::containers::attachments::Attachment;
+use crate::containers::stops::{StopCause, Until};
 use crate::error::ApiError;
 use crate::reconcile::thread::ApplyError;
 use crate::system::connections::POLL_INTERVAL;
@@ -34,6 +41,10 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Connections that started before the last confirmation may arrive up to this much later.
 const DELIVERY_DELAY: Duration = Duration::from_millis(200);
+/// How long clients may use an answer of the name server.
+const NAME_TTL: Duration = Duration::from_secs(weft_dns::zone::TTL as u64);
+/// UDP flows stay with a drained container until nobody has counted its connections for this long.
+const WAIT_LEASE: Duration = Duration::from_secs(2);
 
 /// Reason why a drained container may still get new connections.
 #[derive(Debug, thiserror::Error)]
@@ -46,6 +57,8 @@ pub enum Unconfirmed {
     OlderHosts(Vec<String>),
     #[error(transparent)]
     Proxies(#[from] LateProxies),
+    #[error("this host could not store the change; see: weft status")]
+    Unrecorded,
 }
 
 impl Services {
@@ -63,11 +76,7 @@ impl Services {
         }
 
         for endpoint in &chosen.marked {
-            let command = Command::Drain {
-                id: endpoint.id,
-                begins: !undo,
-            };
-            self.core.command(command).await?;
+            self.set_drained(endpoint.id, !undo).await?;
         }
         let mut unconfirmed = if chosen.marked.is_empty() {
             None
@@ -85,8 +94,10 @@ impl Services {
                 .await
                 .err()
                 .map(Unconfirmed::from));
-            self.wait_for_connections(&chosen, limit.saturating_sub(begin.elapsed()))
-                .await
+            let open = self.wait_for_connections(&chosen, begin, limit).await;
+            let ids: Vec<EndpointId> = chosen.marked.iter().map(|e| e.id).collect();
+            self.release_udp_flows(&ids).await;
+            open
         };
 
         let view = self.core.current_view()?;
@@ -99,6 +110,86 @@ impl Services {
             open,
             unconfirmed: unconfirmed.map(|reason| reason.to_string()),
         })
+    }
+
+    /// Drains the containers that `weft compose` is about to end, until that command ends. Without
+    /// containers, it only waits until all hosts have applied this host's records.
+    pub async fn drain_ending(&self, request: EndingRequest) -> Result<Drained, ApiError> {
+        let view = self.core.current_view()?;
+        let mut ending = Vec::new();
+        let mut all = Vec::new();
+        for (container, limit_ms) in request.containers {
+            let ids = self.containers.endpoints_of(&container);
+            let endpoints = view.own_endpoints().filter(|e| ids.contains(&e.id));
+            let chosen = Chosen::of(&view, endpoints.cloned().collect());
+            ending.push((chosen, Duration::from_millis(limit_ms)));
+            all.extend(ids);
+        }
+
+        for id in &all {
+            let until = Until::EndOfProcess(request.pid);
+            self.containers.stops.mark(*id, StopCause::Command, until);
+        }
+        let mut unconfirmed = match self.stops_recorded(&all).await {
+            true => self.in_force_everywhere().await.err(),
+            false => Some(Unconfirmed::Unrecorded),
+        };
+
+        let begin = Instant::now();
+        if let Some(longest) = ending.iter().map(|(_, limit)| *limit).max() {
+            let late = self.wait_for_proxies(&view, longest).await.err();
+            unconfirmed = unconfirmed.or(late.map(Unconfirmed::from));
+        }
+        let mut waits = JoinSet::new();
+        for (chosen, limit) in ending {
+            let services = self.clone();
+            waits.spawn(async move { services.wait_for_connections(&chosen, begin, limit).await });
+        }
+
+        Ok(Drained {
+            containers: Vec::new(),
+            open: waits.join_all().await.into_iter().sum(),
+            unconfirmed: unconfirmed.map(|reason| reason.to_string()),
+        })
+    }
+
+    /// Begins or ends the drain of a container or a host, on any host.
+    async fn set_drained(&self, id: EndpointId, begins: bool) -> Result<(), CommandError> {
+        let view = self.core.current_view().map_err(|error| error.0)?;
+        if let Some(endpoint) = view.own_endpoints().find(|e| e.id == id) {
+            if endpoint.is_host() {
+                self.entered.reset();
+            }
+            if !begins {
+                self.release_udp_flows(&[id]).await;
+            } else if !view.is_draining(endpoint) {
+                // Otherwise the flows would move before the wait begins.
+                self.keep_udp_flows(&view, endpoint, CONFIRM_TIMEOUT + WAIT_LEASE);
+                self.stops_recorded(&[id]).await;
+            }
+        }
+        self.core
+            .command(Command::Drain { id, begins })
+            .await
+            .map(drop)
+    }
+
+    fn keep_udp_flows(&self, view: &View, drained: &Endpoint, time: Duration) {
+        let mut containers = view
+            .own_endpoints()
+            .filter(|e| drained.is_host() || e.id == drained.id);
+        if containers.any(|e| udp_targets(view, e).next().is_some()) {
+            let until = Until::Time(Instant::now() + time);
+            self.containers
+                .stops
+                .mark(drained.id, StopCause::Drain, until);
+        }
+    }
+
+    async fn release_udp_flows(&self, ids: &[EndpointId]) {
+        let stops = &self.containers.stops;
+        stops.end(|id, cause, _| ids.contains(&id) && cause == StopCause::Drain);
+        self.stops_recorded(ids).await;
     }
 
     /// Returns all endpoints in the network namespace of this one.
@@ -114,7 +205,7 @@ impl Services {
     /// Drains a container of this host, or all of them, at the request of another member. Doesn't
     /// wait for open connections.
     pub async fn drain_for_other(&self, id: EndpointId, begins: bool) -> Result<(), Unconfirmed> {
-        self.core.command(Command::Drain { id, begins }).await?;
+        self.set_drained(id, begins).await?;
         self.in_force_everywhere().await
     }
 
@@ -145,19 +236,38 @@ impl Services {
     /// member.
     pub async fn open_for_member(&self, id: Option<EndpointId>) -> Result<Vec<u8>, ApiError> {
         let view = self.core.current_view()?;
-        let requested = view
-            .own_endpoints()
-            .filter(|e| id.is_none_or(|id| e.id == id));
-        let chosen = Chosen::of(&view, requested.cloned().collect());
+        let chosen = match id {
+            Some(id) => chosen(&view, &ToDrain::Endpoint(id), |_| BTreeSet::new())?,
+            None => chosen(&view, &ToDrain::Node(None), |_| BTreeSet::new())?,
+        };
         Ok(self.open_connections(&chosen).await.to_string().into())
     }
 
-    /// Waits until the services' connections to these containers have ended. Returns how many are
-    /// left after `limit`.
-    async fn wait_for_connections(&self, chosen: &Chosen, limit: Duration) -> usize {
-        let begin = Instant::now();
-        let mut end = DrainEnd::new(limit);
-        let interval = if chosen.elsewhere.is_empty() && chosen.forwarded.is_empty() {
+    /// Waits until the connections to these containers have ended. Returns how many are left after
+    /// `limit`, which counts from `begin`.
+    async fn wait_for_connections(
+        &self,
+        chosen: &Chosen,
+        begin: Instant,
+        limit: Duration,
+    ) -> usize {
+        let served = self.namespaces(chosen);
+        let is_late = move || {
+            served
+                .iter()
+                .any(|(netns, one)| one.expects_late_clients(netns))
+        };
+        let has_late_clients = spawn_blocking(is_late).await.unwrap_or_default();
+        let delay = if has_late_clients || chosen.leaves_name_elsewhere {
+            NAME_TTL
+        } else {
+            Duration::ZERO
+        };
+
+        let mut end = DrainEnd::new(delay, limit);
+        let reads_only_sockets =
+            chosen.elsewhere.is_empty() && chosen.forwarded.is_empty() && !chosen.is_own_host;
+        let interval = if reads_only_sockets {
             POLL_INTERVAL
         } else {
             RETRY_INTERVAL
@@ -185,22 +295,35 @@ impl Services {
         open
     }
 
+    fn namespaces(&self, chosen: &Chosen) -> Vec<(OwnedFd, Served)> {
+        let served = chosen.served.iter();
+        served
+            .filter_map(|one| Some((self.containers.namespace_of(one.endpoint.id)?, one.clone())))
+            .collect()
+    }
+
     async fn open_connections(&self, chosen: &Chosen) -> usize {
-        let served: Vec<(OwnedFd, Ports)> = chosen
-            .served
-            .iter()
-            .filter_map(|(id, ports)| Some((self.containers.namespace_of(*id)?, ports.clone())))
-            .collect();
-        let forwarded = chosen.forwarded.clone();
-        let weft_netns = self.weft_netns.clone();
-        tokio::task::spawn_blocking(move || {
+        for endpoint in &chosen.marked {
+            let until = Until::Time(Instant::now() + WAIT_LEASE);
+            self.containers
+                .stops
+                .renew(endpoint.id, StopCause::Drain, until);
+        }
+
+        let served = self.namespaces(chosen);
+        let (containers, forwarded) = (chosen.served.clone(), chosen.forwarded.clone());
+        let (weft_netns, entered) = (self.weft_netns.clone(), self.entered.clone());
+        let whole_host = self.core.view().filter(|_| chosen.is_own_host);
+        let count = move || {
             let in_containers = served
                 .iter()
-                .map(|(netns, ports)| ports.count_connections(netns));
-            in_containers.sum::<usize>() + count_forwarded(&weft_netns, &forwarded)
-        })
-        .await
-        .unwrap_or_default()
+                .map(|(netns, one)| one.count_connections(netns));
+            in_containers.sum::<usize>()
+                + count_udp_flows(&weft_netns, &containers)
+                + count_forwarded(&weft_netns, &forwarded)
+                + whole_host.map_or(0, |view| entered.count(&weft_netns, &view))
+        };
+        spawn_blocking(count).await.unwrap_or_default()
     }
 
     fn drained_row(&self, view: &View, endpoint: &Endpoint) -> DrainedRow {
@@ -228,21 +351,24 @@ impl Services {
 
 /// Decides when a drain ends. Times count from its start.
 struct DrainEnd {
+    /// Until then, clients can come with an earlier answer of the name server.
+    delay: Duration,
     limit: Duration,
     /// Time since which no connection is open.
     idle_since: Option<Duration>,
 }
 
 impl DrainEnd {
-    fn new(limit: Duration) -> Self {
+    fn new(delay: Duration, limit: Duration) -> Self {
         Self {
+            delay,
             limit,
             idle_since: None,
         }
     }
 
     fn is_reached(&mut self, now: Duration, open: usize) -> bool {
-        if open > 0 {
+        if open > 0 || now < self.delay {
             self.idle_since = None;
             return now >= self.limit;
         }
@@ -252,250 +378,6 @@ impl DrainEnd {
     }
 }
 
-/// Ports on which services reach a container.
-#[derive(Clone, Debug, Default)]
-struct Ports {
-    plain: BTreeSet<u16>,
-    /// Ports whose connections start with a PROXY protocol header.
-    with_header: BTreeSet<u16>,
-}
-
-impl Ports {
-    fn of(view: &View, endpoint: &Endpoint) -> Self {
-        let (proxied, others): (Vec<&Service>, Vec<&Service>) = view
-            .balanced()
-            .filter(|service| service.selects(endpoint))
-            .partition(|service| service.has_proxy_protocol());
-
-        let with_header: BTreeSet<u16> = proxied.into_iter().flat_map(tcp_targets).collect();
-        let plain = others
-            .into_iter()
-            .flat_map(tcp_targets)
-            .filter(|port| !with_header.contains(port))
-            .collect();
-        Self { plain, with_header }
-    }
-
-    /// Counts the container's open connections. Blocks.
-    fn count_connections(&self, netns: &OwnedFd) -> usize {
-        // An error counts as one connection, so that the time limit applies.
-        let count = |ports| weft_kernel::tcp_served(netns.as_fd(), ports).unwrap_or(1);
-        // A connection with a header has two ends in the container: to the client and to the
-        // server.
-        count(&self.plain) + count(&self.with_header).div_ceil(2)
-    }
-}
-
-/// An external endpoint of this host. It has no sockets here, but all its connections are tracked.
-#[derive(Clone, Debug)]
-struct Forwarded {
-    addresses: [IpAddr; 2],
-    /// The ports that get no new connections. `None` for all, if another gateway takes over.
-    ports: Option<Ports>,
-}
-
-impl Forwarded {
-    fn of(view: &View, endpoint: &Endpoint) -> Self {
-        let has_other_gateway = endpoint.is_outside()
-            && view.outside_targets().any(|other| {
-                other.id != endpoint.id && other.is_same_target(endpoint) && !view.is_down(other)
-            });
-        Self {
-            addresses: [endpoint.ip.into(), view.plan.v6(endpoint.ip).into()],
-            ports: (!has_other_gateway).then(|| Ports::of(view, endpoint)),
-        }
-    }
-
-    fn serves(&self, server: SocketAddr) -> bool {
-        let port = server.port();
-        let has_port =
-            |ports: &Ports| ports.plain.contains(&port) || ports.with_header.contains(&port);
-        self.addresses.contains(&server.ip()) && self.ports.as_ref().is_none_or(has_port)
-    }
-}
-
-/// Counts the open connections to these external endpoints. Blocks.
-fn count_forwarded(netns: &WeftNetns, endpoints: &[Forwarded]) -> usize {
-    if endpoints.is_empty() {
-        return 0;
-    }
-    // An error counts as one connection, so that the time limit applies.
-    let Ok(flows) = netns.flows(Proto::Tcp) else {
-        return 1;
-    };
-
-    let open = flows.iter().filter(|flow| flow.phase.is_some());
-    open.filter(|flow| endpoints.iter().any(|e| e.serves(flow.translated_to)))
-        .count()
-}
-
-/// Containers selected by a request.
-#[derive(Debug, Default)]
-struct Chosen {
-    /// Containers to show to the user.
-    containers: Vec<Endpoint>,
-    /// Endpoints whose labels must be changed.
-    marked: Vec<Endpoint>,
-    /// Containers of this host with the ports on which services reach them.
-    served: Vec<(EndpointId, Ports)>,
-    forwarded: Vec<Forwarded>,
-    /// Containers of other hosts: one, or all of a host.
-    elsewhere: Vec<(NodeId, Option<EndpointId>)>,
-}
-
-impl Chosen {
-    /// Selects containers. Those that neither a service nor a proxy may use are left out.
-    fn of(view: &View, containers: Vec<Endpoint>) -> Self {
-        let has_proxies = super::proxies::hosts(view).next().is_some();
-        let is_used =
-            |e: &&Endpoint| has_proxies || view.balanced().any(|service| service.selects(e));
-        let (here, elsewhere): (Vec<&Endpoint>, Vec<&Endpoint>) =
-            containers.iter().partition(|e| e.node == view.me);
-        let (external, here): (Vec<&Endpoint>, Vec<&Endpoint>) =
-            here.into_iter().partition(|e| e.is_external());
-        Self {
-            marked: containers.iter().filter(is_used).cloned().collect(),
-            forwarded: external.iter().map(|e| Forwarded::of(view, e)).collect(),
-            served: here
-                .into_iter()
-                .map(|e| (e.id, Ports::of(view, e)))
-                .collect(),
-            elsewhere: elsewhere.iter().map(|e| (e.node, Some(e.id))).collect(),
-            containers,
-        }
-    }
-}
-
-fn tcp_targets(service: &Service) -> impl Iterator<Item = u16> + '_ {
-    let ports = service.spec.ports.iter();
-    let tcp = ports.filter(|port| port.proto == Proto::Tcp);
-    tcp.flat_map(|port| {
-        let inside = Span::new(port.proto, port.target, port.count);
-        inside.first..=inside.last
-    })
-}
-
-fn chosen(
-    view: &View,
-    target: &ToDrain,
-    interfaces_of: impl Fn(EndpointId) -> BTreeSet<EndpointId>,
-) -> Result<Chosen, ApiError> {
-    let containers = || view.endpoints.iter().filter(|e| e.is_workload());
-    let here = || containers().filter(|e| e.node == view.me);
-    match target {
-        ToDrain::Endpoint(id) => {
-            let found = here().filter(|e| e.id == *id).cloned();
-            Ok(Chosen::of(view, found.collect()))
-        }
-        ToDrain::Container(requested) => {
-            // A container in several networks matches only once.
-            let mut seen = BTreeSet::new();
-            let mut distinct = Vec::new();
-            for endpoint in here().filter(|e| is_called(e, requested)) {
-                let is_new = seen.insert(interfaces_of(endpoint.id));
-                if is_new {
-                    distinct.push(endpoint);
-                }
-            }
-            let found = find_one(distinct.into_iter(), requested, "container on this host")?;
-
-            let id = found.id;
-            let all = interfaces_of(id);
-            let others = here()
-                .filter(|e| e.id != id && all.contains(&e.id))
-                .cloned();
-            Ok(Chosen::of(
-                view,
-                [found].into_iter().chain(others).collect(),
-            ))
-        }
-        ToDrain::Service(name, backend) => {
-            let service = view.service(name.as_str());
-            let service =
-                service.ok_or_else(|| not_found(format!("there is no service \"{name}\"")))?;
-            let backends = containers().filter(|e| service.selects(e));
-            let backends = match backend {
-                Some(requested) => vec![find_one(
-                    backends,
-                    requested,
-                    &format!("backend of {name}"),
-                )?],
-                None => backends.filter(|e| e.node == view.me).cloned().collect(),
-            };
-            if backends.is_empty() {
-                Err(not_found(format!(
-                    "{name} has no backend on this host; select one on another host with \
-                     --backend, or run this there"
-                )))
-            } else {
-                Ok(Chosen::of(view, backends))
-            }
-        }
-        ToDrain::Node(requested) => node(view, requested.as_deref()),
-    }
-}
-
-fn is_called(endpoint: &Endpoint, requested: &str) -> bool {
-    endpoint.is_called(requested)
-        || endpoint.ip.to_string() == requested
-        || endpoint.id.to_string() == requested
-}
-
-/// Finds one endpoint by name, address or id.
-fn find_one<'a>(
-    among: impl Iterator<Item = &'a Endpoint>,
-    requested: &str,
-    kind: &str,
-) -> Result<Endpoint, ApiError> {
-    let found: Vec<&Endpoint> = among.filter(|e| is_called(e, requested)).collect();
-    match found[..] {
-        [endpoint] => Ok(endpoint.clone()),
-        [] => Err(not_found(format!(
-            "there is no {kind} named {requested}; see: weft ps"
-        ))),
-        [..] => {
-            let addresses: Vec<String> = found.iter().map(|e| e.ip.to_string()).collect();
-            let text = format!(
-                "{requested} matches {}; use an address instead",
-                addresses.join(", ")
-            );
-            Err(ApiError::new(ErrorKind::Conflict, text))
-        }
-    }
-}
-
-/// Selects a host's own endpoint, which stands for all of its containers.
-fn node(view: &View, requested: Option<&str>) -> Result<Chosen, ApiError> {
-    let is_requested = |id: &NodeId| match requested {
-        None => *id == view.me,
-        Some(requested) => refers_to_node(requested, &node_name(view, id), &id.short()),
-    };
-    let mut hosts = view.endpoints.iter().filter(|e| e.is_host());
-    let host = hosts.find(|e| is_requested(&e.node)).ok_or_else(|| {
-        let requested = requested.unwrap_or("this node");
-        not_found(format!(
-            "{requested} is not a node that is up; see: weft node ls"
-        ))
-    })?;
-
-    let containers = view.endpoints.iter().filter(|e| e.node == host.node);
-    let containers = containers.filter(|e| e.is_workload());
-    let elsewhere = if host.node == view.me {
-        Vec::new()
-    } else {
-        vec![(host.node, None)]
-    };
-    Ok(Chosen {
-        marked: vec![host.clone()],
-        elsewhere,
-        ..Chosen::of(view, containers.cloned().collect())
-    })
-}
-
-fn not_found(text: String) -> ApiError {
-    ApiError::new(ErrorKind::NotFound, text)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -503,7 +385,11 @@ mod tests {
     /// Returns the time at which a drain of one second ends, if the connections are counted every
     /// 100 ms.
     fn end_ms(open: &[usize]) -> Option<u64> {
-        let mut end = DrainEnd::new(Duration::from_secs(1));
+        delayed_end_ms(0, open)
+    }
+
+    fn delayed_end_ms(delay: u64, open: &[usize]) -> Option<u64> {
+        let mut end = DrainEnd::new(Duration::from_millis(delay), Duration::from_secs(1));
         let mut counts = (0..).step_by(100).zip(open);
         let (time, _) =
             counts.find(|(time, open)| end.is_reached(Duration::from_millis(*time), **open))?;
@@ -515,5 +401,7 @@ mod tests {
         assert_eq!(end_ms(&[0, 0, 0]), Some(200));
         assert_eq!(end_ms(&[0, 0, 1, 0, 0, 0]), Some(500));
         assert_eq!(end_ms(&[3; 20]), Some(1000));
+        assert_eq!(delayed_end_ms(500, &[0; 20]), Some(700));
+        assert_eq!(delayed_end_ms(5000, &[0; 20]), Some(1000));
     }
 }

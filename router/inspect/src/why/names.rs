@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use weft_dns::zone::{ClientKind, Project, Resolution, Target, Zone};
+use weft_dns::zone::{ClientKind, Interfaces, Project, Resolution, Target, Zone};
 use weft_model::explain::Facts;
 use weft_model::objects::Endpoint;
 use weft_model::view::View;
@@ -23,15 +23,15 @@ impl SenderNames {
         project: Option<Arc<Project>>,
     ) -> Self {
         let client = match sender {
-            Sender::Outside(_) => ClientKind::Container([].into()),
+            Sender::Outside(_) => ClientKind::Container(Interfaces::default()),
             Sender::Endpoint(from) if !from.is_workload() => ClientKind::Host,
             // A pod counts as a container, so that the user can leave out the cluster's domain.
             Sender::Endpoint(from) => {
                 let own = facts.routing.endpoints(view, from);
-                let networks = own.iter().map(|own| own.network.clone()).collect();
+                let interfaces = Interfaces::of(&own);
                 match project.or_else(|| Some(Arc::new(Project::named(from.project()?)))) {
-                    Some(project) => ClientKind::Project(networks, project),
-                    None => ClientKind::Container(networks),
+                    Some(project) => ClientKind::Project(interfaces, project),
+                    None => ClientKind::Container(interfaces),
                 }
             }
         };

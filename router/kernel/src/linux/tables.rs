@@ -5,5 +5,6 @@ mod fingerprint;
 pub(crate) mod map_size;
 pub mod nft;
 pub(crate) mod policy_sets;
+pub(crate) mod refusals;
 pub(crate) mod rules;
 pub(crate) mod services;

@@ -54,6 +54,10 @@ impl Abilities {
     pub const MAP: Abilities = Abilities(65536);
     /// Reads `shop/web` in the label `weft.allow-from`.
     pub const QUALIFIED_NAMES: Abilities = Abilities(1 << 20);
+    /// Keeps the [`Listeners`](super::Listeners) of its replicas up to date.
+    pub const LISTENERS: Abilities = Abilities(1 << 21);
+    /// Resolves and balances the [virtual IPs of Compose projects](super::ProjectVip).
+    pub const PROJECT_VIPS: Abilities = Abilities(1 << 22);
     /// All abilities of this version.
     pub const OURS: Abilities = Abilities(
         Self::LONGER_VALUES.0
@@ -73,7 +77,9 @@ impl Abilities {
             | Self::STATUS.0
             | Self::HOMES.0
             | Self::MAP.0
-            | Self::QUALIFIED_NAMES.0,
+            | Self::QUALIFIED_NAMES.0
+            | Self::LISTENERS.0
+            | Self::PROJECT_VIPS.0,
     );
 
     /// Abilities that this node announces. A simulated older version knows no sweeps or seals.

@@ -16,7 +16,8 @@ pub use self::labels::EndpointLabels;
 pub use self::role::{OutsideServer, Role};
 use super::network::default_network;
 use super::{
-    Condition, ContainerPorts, Groups, Health, LimitError, Limits, OpenPorts, QualifiedName, Rate,
+    Condition, ContainerPorts, Groups, Health, LimitError, Limits, Listeners, OpenPorts,
+    QualifiedName, Rate,
 };
 use crate::underlay::HostName;
 use crate::{EndpointId, EndpointName, Label, NetworkName, NodeId, PodId};
@@ -245,8 +246,13 @@ impl Endpoint {
         !self.names.is_empty() || self.details_revision().is_some()
     }
 
+    /// Whether Docker is starting it as a further replica, and has not yet reported its names.
+    pub fn is_joining(&self) -> bool {
+        !self.is_described() && self.health().listeners == Listeners::Starting
+    }
+
     /// Whether both have a name in common, and belong to the same Compose project or to none.
-    pub(crate) fn is_replica_of(&self, other: &Self) -> bool {
+    pub fn is_replica_of(&self, other: &Self) -> bool {
         self.project() == other.project() && self.names.iter().any(|n| other.names.contains(n))
     }
 

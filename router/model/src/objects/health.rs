@@ -5,7 +5,7 @@
 //! disappears with the endpoint. The label of a host's own endpoint applies to all containers of
 //! the host.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -91,6 +91,10 @@ pub struct HealthState {
 }
 
 impl HealthState {
+    pub fn is_ready(&self) -> bool {
+        self.result.condition == Condition::Ready
+    }
+
     /// A condition without further information.
     pub fn just(condition: Condition) -> Self {
         let result = CheckResult {
@@ -104,18 +108,51 @@ impl HealthState {
     }
 }
 
+/// Whether a replica listens on the TCP ports that its services lead to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Listeners {
+    /// Also the state of a container without replicas, for which nothing is reported.
+    #[default]
+    Open,
+    /// It has not listened on any port since its start.
+    Starting,
+    /// Nothing listens on these ports. At most [`Self::MAX_CLOSED`], so that they fit the record.
+    Closed(BTreeSet<u16>),
+}
+
+impl Listeners {
+    pub const MAX_CLOSED: usize = 4;
+
+    pub fn lacks(&self, port: u16) -> bool {
+        match self {
+            Self::Open => false,
+            Self::Starting => true,
+            Self::Closed(ports) => ports.contains(&port),
+        }
+    }
+}
+
 /// Everything that is reported about an endpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Health {
     /// Beginning of the draining, in seconds since 1970.
     pub draining: Option<u64>,
+    /// Beginning of a stop, or of a drain's wait. It gets no new connections, but keeps its UDP
+    /// flows. Unlike `draining`, its host ends this state by itself.
+    pub stopping: Option<u64>,
     /// Its servers listen on IPv4 only.
     pub ipv4_only: bool,
+    pub listeners: Listeners,
     /// Result of each service's check.
     pub services: BTreeMap<ServiceName, HealthState>,
 }
 
 impl Health {
+    /// Since when it is drained or stopping.
+    pub fn withdrawn_since(&self) -> Option<u64> {
+        self.draining.or(self.stopping)
+    }
+
     /// Sets the results of all checks. A result that is unchanged keeps its beginning.
     pub fn set_results(&mut self, results: BTreeMap<ServiceName, CheckResult>, now: u64) {
         let before = std::mem::take(&mut self.services);
@@ -168,6 +205,15 @@ mod tests {
         let short = "*=draining@9;ipv4-only;api=ready@7;web=failing@8";
         assert_eq!(health.label(false).as_deref(), Some(short));
         assert_eq!(Health::default().label(true), None);
+    }
+
+    #[test]
+    fn stop_and_listeners_are_read_back() {
+        for text in ["*=draining@9:stopping;closed=80,443", "starting"] {
+            let health = Health::read(text);
+            assert!(health.listeners.lacks(443) && health.draining.is_none());
+            assert_eq!(health.label(false).as_deref(), Some(text));
+        }
     }
 
     #[test]

@@ -14,6 +14,8 @@ pub const COMPOSE_SERVICE_LABEL: &str = "com.docker.compose.service";
 pub const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 /// Label of a service with a volume that is meant to run on several hosts.
 pub const REPLICATED_LABEL: &str = "weft.replicated";
+/// Label of a Compose service whose old and new container may use one writable mount together.
+pub const SHARE_MOUNTS_LABEL: &str = "weft.share-mounts";
 
 /// Most bytes in the value of one record. A record has 1,000 bytes with its header and signature.
 pub(super) const MAX_PART: usize = 800;

@@ -9,6 +9,7 @@ mod choice;
 mod container_ports;
 mod declared;
 mod ports;
+mod project_vip;
 mod rules;
 mod shared_vip;
 mod span;
@@ -38,6 +39,7 @@ pub use ports::{
     ForwardedPorts, PortError, PortFault, Publish, Published, PublishedAt, PublishedPort,
     ServiceKey, ServicePort, parse_ports, publish_at,
 };
+pub use project_vip::ProjectVip;
 pub use rules::{MAX_DESCRIPTION, ServiceError};
 pub use span::Span;
 pub use stored::Birth;
@@ -185,9 +187,24 @@ impl Service {
         self.is_of_containers() && choice.is_some_and(|choice| choice.prefer == Prefer::Local)
     }
 
-    /// Whether a user created it, rather than a container's labels or published ports.
+    /// Whether a user created it, rather than a container's labels, published ports or Compose file.
     pub fn is_created(&self) -> bool {
-        !self.is_of_containers() && !self.is_declared()
+        !self.is_of_containers() && !self.is_declared() && self.spec.project_vip().is_none()
+    }
+
+    /// Returns the TCP ports of the backends, without those of ranges that keep their numbers.
+    pub fn single_tcp_targets(&self) -> impl Iterator<Item = u16> + '_ {
+        let forwarded = self
+            .spec
+            .ports
+            .iter()
+            .flat_map(ServicePort::forwarded_ports);
+        let single = forwarded.filter(|ports| ports.proto == Proto::Tcp && ports.count == 1);
+        single.map(|ports| ports.target)
+    }
+
+    pub fn has_port_of(&self, proto: Proto) -> bool {
+        self.spec.ports.iter().any(|port| port.proto == proto)
     }
 
     /// Whether containers declare it by their labels.
@@ -225,6 +242,9 @@ impl Service {
         let ServiceSpec { name, selector, .. } = &self.spec;
         if selector.is_empty() {
             return endpoint.names.contains(name);
+        }
+        if let Some(vip) = self.spec.project_vip() {
+            return vip.selects(endpoint);
         }
         // Containers that publish the same port aren't necessarily replicas of each other.
         if self.is_of_containers() && !self.has_name_and_project_of(endpoint) {

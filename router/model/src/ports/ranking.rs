@@ -87,9 +87,10 @@ impl<'c, 'a> Contest<'c, 'a> {
         let by = &claim.by;
         // Created services are in the same order on all hosts, wherever their backends are.
         let is_application = !by.service.is_created();
-        // This may be another container of that service, which must pass its health check first.
-        let may_join_service =
-            by.is_anonymous() && self.claims.iter().any(|c| c.by.service.is_declared());
+        // This may be another container of that service, which must be ready first.
+        let may_join_service = by.is_anonymous()
+            && (by.containers().iter().any(|e| e.is_joining())
+                || self.claims.iter().any(|c| c.by.service.is_declared()));
         let local = by.containers_on(self.host.node).map(seniority).min();
         let local = if may_join_service { None } else { local };
         let oldest = || by.containers().iter().map(|e| seniority(e)).min();

@@ -1,16 +1,92 @@
-//! Selects the endpoints of a service that get new connections. All nodes with the same records
-//! select the same ones.
+//! Selects the replicas that get new connections, for the balancer, names and diagnosis. All nodes
+//! with the same records select the same ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::View;
-use crate::objects::{Abilities, CheckResult, Condition, Endpoint, HealthState, Liveness, Service};
-use crate::{EndpointId, NodeId};
+use crate::objects::{
+    Abilities, CheckResult, Condition, Endpoint, ForwardedPorts, HealthState, Listeners, Liveness,
+    Service,
+};
+use crate::traffic::Traffic;
+use crate::{EndpointId, NodeId, Proto};
+
+/// Most backends that can refuse a connection for no reported reason before the client gets the
+/// refusal. Each costs the client one repetition of its SYN.
+const MAX_RETRIES: usize = 2;
+
+/// The reasons against a replica, the gravest first. Those with the least get new connections.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Objections {
+    /// This host has just seen it refuse a connection.
+    is_refusing: bool,
+    is_closed: bool,
+    is_unhealthy: bool,
+    is_draining: bool,
+    /// It has not passed its own check, and the service has no check that overrules this.
+    is_unhealthy_by_itself: bool,
+}
+
+/// The ports of the backends that a connection can be for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackendPort {
+    Tcp(u16),
+    /// Any port of a range. Servers such as those for FTP open these only when they need them.
+    TcpRange,
+    Udp,
+}
+
+impl BackendPort {
+    pub fn of(ports: ForwardedPorts) -> Self {
+        match (ports.proto, ports.count) {
+            (Proto::Udp, _) => Self::Udp,
+            (Proto::Tcp, 1) => Self::Tcp(ports.target),
+            (Proto::Tcp, _) => Self::TcpRange,
+        }
+    }
+}
+
+/// The backends of a service for one port, ordered by address.
+#[derive(Debug, Default)]
+pub struct Backends<'a> {
+    /// They get new connections.
+    pub chosen: Vec<&'a Endpoint>,
+    /// They would get new connections without the chosen ones.
+    pub standby: Vec<&'a Endpoint>,
+    /// A connection that a chosen backend refuses may succeed at another one.
+    pub can_retry: bool,
+}
+
+impl<'a> Backends<'a> {
+    fn rank(candidates: Vec<&'a Endpoint>, judge: impl Fn(&Endpoint) -> Objections) -> Self {
+        let judged: Vec<_> = candidates.into_iter().map(|e| (judge(e), e)).collect();
+        let Some(best) = judged.iter().map(|(objections, _)| *objections).min() else {
+            return Self::default();
+        };
+
+        // The report of a closed port can be outdated, so such a backend is worth an attempt.
+        let untried = judged.iter().filter(|(one, _)| !one.is_refusing).count();
+        let unexplained = judged
+            .iter()
+            .filter(|(one, _)| one.is_refusing && !one.is_closed && !one.is_draining);
+        let mut backends = Self {
+            can_retry: !best.is_closed && untried > 1 && unexplained.count() < MAX_RETRIES,
+            ..Self::default()
+        };
+        for (objections, endpoint) in judged {
+            match objections == best {
+                true => backends.chosen.push(endpoint),
+                false => backends.standby.push(endpoint),
+            }
+        }
+        backends
+    }
+}
 
 /// Hosts whose containers are all being drained. The host's own endpoint has that mark.
 pub fn drained_nodes(endpoints: &[Endpoint]) -> BTreeSet<NodeId> {
     let hosts = endpoints.iter().filter(|e| e.is_host());
-    let drained = hosts.filter(|host| host.health().draining.is_some());
+    let drained = hosts.filter(|host| host.health().withdrawn_since().is_some());
     drained.map(|host| host.node).collect()
 }
 
@@ -23,16 +99,52 @@ fn unreachable(endpoint: &Endpoint) -> Option<HealthState> {
     })
 }
 
+fn not_listening(listeners: &Listeners, port: u16) -> HealthState {
+    let condition = match listeners {
+        Listeners::Starting => Condition::Starting,
+        _ => Condition::Failing,
+    };
+    let why = Some(format!("nothing listens on port {port}"));
+    HealthState {
+        result: CheckResult { condition, why },
+        since: None,
+    }
+}
+
 impl View {
-    /// Backends of `service` that get new connections through its virtual IP and published ports,
-    /// ordered by address as on every node. Those are the ready ones; if there are none, healthy
-    /// ones that are being drained; and else the failing ones, unless the service refuses that.
-    /// Backends on silent hosts count only if no other host has any. Containers of internal
+    /// Returns the backends for connections to one port, through the virtual IP and published
+    /// ports. `is_refusing` has what this host has seen of that port. Containers of internal
     /// networks are left out.
-    pub fn backends(&self, service: &Service) -> Vec<&Endpoint> {
-        self.usable(service, |endpoint| {
-            self.internal_network(endpoint.ip).is_none()
+    pub fn backends_at(
+        &self,
+        service: &Service,
+        port: BackendPort,
+        is_refusing: impl Fn(&Endpoint) -> bool,
+    ) -> Backends<'_> {
+        let candidates = self.candidates(service, |e| self.is_balanced(service, e));
+        Backends::rank(candidates, |endpoint| Objections {
+            is_refusing: is_refusing(endpoint),
+            is_closed: self.is_closed_at(endpoint, port),
+            ..self.objections(service, endpoint)
         })
+    }
+
+    /// Returns the backends that get this traffic, which has the port of the virtual IP.
+    pub fn backends_for(&self, service: &Service, traffic: Traffic) -> Vec<&Endpoint> {
+        let port = match traffic {
+            Traffic::Port(Proto::Tcp, port) => {
+                BackendPort::Tcp(service.spec.target(Proto::Tcp, port))
+            }
+            Traffic::Port(Proto::Udp, _) => BackendPort::Udp,
+            Traffic::Echo => return self.backends(service),
+        };
+        self.backends_at(service, port, |_| false).chosen
+    }
+
+    /// Like [`Self::backends_at`], for no particular port.
+    pub fn backends(&self, service: &Service) -> Vec<&Endpoint> {
+        let candidates = self.candidates(service, |e| self.is_balanced(service, e));
+        Backends::rank(candidates, |e| self.objections(service, e)).chosen
     }
 
     /// Like [`Self::backends`], for the containers of internal networks that the client sees. The
@@ -42,44 +154,155 @@ impl View {
         service: &Service,
         is_seen: impl Fn(&Endpoint) -> bool,
     ) -> Vec<&Endpoint> {
-        self.usable(service, |endpoint| {
-            self.internal_network(endpoint.ip).is_some() && is_seen(endpoint)
+        let candidates = self.candidates(service, |e| !self.is_balanced(service, e) && is_seen(e));
+        Backends::rank(candidates, |e| self.objections(service, e)).chosen
+    }
+
+    /// Returns those of the containers with one name that the name resolves to. `is_peer` accepts
+    /// the client's own replicas: databases find each other by name before any of them is ready.
+    pub fn replicas_by_name<'a>(
+        &self,
+        mut replicas: Vec<&'a Endpoint>,
+        is_peer: impl Fn(&Endpoint) -> bool,
+    ) -> Vec<&'a Endpoint> {
+        if replicas.len() < 2 {
+            return replicas;
+        }
+
+        self.keep_reachable(&mut replicas);
+        let has_checks = !replicas.iter().any(|e| e.is_pod() || is_peer(e));
+        let judge = |endpoint: &Endpoint| Objections {
+            is_closed: has_checks && *self.listeners(endpoint) == Listeners::Starting,
+            is_unhealthy: has_checks && !self.passes_own_check(endpoint),
+            is_draining: self.is_draining(endpoint),
+            ..Objections::default()
+        };
+        Backends::rank(replicas, judge).chosen
+    }
+
+    /// Whether one of the `others` would get the new connections of a container that is drained.
+    pub fn has_substitute<'a>(
+        &self,
+        endpoint: &Endpoint,
+        others: impl IntoIterator<Item = &'a Endpoint>,
+    ) -> bool {
+        let judge = |endpoint: &Endpoint| Objections {
+            is_closed: *self.listeners(endpoint) != Listeners::Open,
+            is_unhealthy: !self.passes_own_check(endpoint),
+            ..Objections::default()
+        };
+        others.into_iter().any(|other| {
+            let is_usable =
+                self.answers(&other.node) && !other.is_spare && !self.is_draining(other);
+            is_usable && judge(other) <= judge(endpoint)
         })
     }
 
-    fn usable(&self, service: &Service, is_eligible: impl Fn(&Endpoint) -> bool) -> Vec<&Endpoint> {
-        let mut backends = self.selected(service);
-        backends.retain(|endpoint| is_eligible(endpoint));
+    /// Only the virtual IP of a project leads into an internal network, because its clients are in
+    /// that network too.
+    fn is_balanced(&self, service: &Service, endpoint: &Endpoint) -> bool {
+        self.internal_network(endpoint.ip).is_none() || service.spec.project_vip().is_some()
+    }
 
-        let mut backends = self.best(service, backends);
+    /// Returns the backends that may get a connection if there is no better one.
+    fn candidates(
+        &self,
+        service: &Service,
+        is_eligible: impl Fn(&Endpoint) -> bool,
+    ) -> Vec<&Endpoint> {
+        let mut backends = self.selected(service);
+        // A port that stays on its host never leads to the replicas of other hosts.
+        let is_own_port = service.stays_on_host() && service.is_routed();
+        backends.retain(|e| is_eligible(e) && (!is_own_port || e.node == self.me));
+        self.keep_reachable(&mut backends);
         if service.refuses_unready() {
             backends.retain(|e| self.is_healthy(service, e));
         }
         backends
     }
 
-    fn best<'a>(&self, service: &Service, mut backends: Vec<&'a Endpoint>) -> Vec<&'a Endpoint> {
-        if backends.iter().any(|e| self.answers(&e.node)) {
-            backends.retain(|e| self.answers(&e.node));
-        } else if backends.iter().any(|e| !self.is_down(e)) {
-            backends.retain(|e| !self.is_down(e));
+    /// Endpoints on silent hosts count only if no other host has any.
+    fn keep_reachable(&self, endpoints: &mut Vec<&Endpoint>) {
+        if endpoints.iter().any(|e| self.answers(&e.node)) {
+            endpoints.retain(|e| self.answers(&e.node));
+        } else if endpoints.iter().any(|e| !self.is_down(e)) {
+            endpoints.retain(|e| !self.is_down(e));
         }
-
-        let rank = |e: &&Endpoint| (!self.is_healthy(service, e), self.is_draining(e));
-        let best = backends.iter().map(rank).min();
-        backends.retain(|e| Some(rank(e)) == best);
-        backends
     }
 
-    /// State of a backend.
-    pub fn health_of(&self, service: &Service, endpoint: &Endpoint) -> HealthState {
-        match endpoint.health().draining {
-            None if !self.draining.contains(&endpoint.node) => self.checked(service, endpoint),
-            since => HealthState {
-                since,
-                ..HealthState::just(Condition::Draining)
-            },
+    fn objections(&self, service: &Service, endpoint: &Endpoint) -> Objections {
+        Objections {
+            is_refusing: false,
+            is_closed: self.is_closed(service, endpoint),
+            is_unhealthy: !self.is_healthy(service, endpoint),
+            is_draining: self.is_draining(endpoint),
+            is_unhealthy_by_itself: !self.unchecked_health(service, endpoint).is_ready(),
         }
+    }
+
+    /// A host that has gone back to an older version leaves its last report.
+    pub fn listeners<'a>(&self, endpoint: &'a Endpoint) -> &'a Listeners {
+        let reported = &endpoint.health().listeners;
+        if *reported == Listeners::Open || self.understands(&endpoint.node, Abilities::LISTENERS) {
+            reported
+        } else {
+            &Listeners::Open
+        }
+    }
+
+    fn is_closed_at(&self, endpoint: &Endpoint, port: BackendPort) -> bool {
+        match port {
+            BackendPort::Tcp(port) => self.listeners(endpoint).lacks(port),
+            BackendPort::TcpRange => *self.listeners(endpoint) == Listeners::Starting,
+            BackendPort::Udp => false,
+        }
+    }
+
+    /// Whether a backend listens on none of the service's ports.
+    fn is_closed(&self, service: &Service, endpoint: &Endpoint) -> bool {
+        if *self.listeners(endpoint) == Listeners::Open {
+            return false;
+        }
+
+        let mut ports = service.spec.ports.iter().flat_map(|p| p.forwarded_ports());
+        ports.all(|ports| self.is_closed_at(endpoint, BackendPort::of(ports)))
+    }
+
+    /// Returns the state of a backend, with the gravest reason against it.
+    pub fn health_of(&self, service: &Service, endpoint: &Endpoint) -> HealthState {
+        if self.is_draining(endpoint) {
+            return HealthState {
+                since: endpoint.health().withdrawn_since(),
+                ..HealthState::just(Condition::Draining)
+            };
+        }
+
+        let checked = self.checked(service, endpoint);
+        if !checked.is_ready() {
+            return checked;
+        }
+
+        let listeners = self.listeners(endpoint);
+        let mut targets = service.single_tcp_targets();
+        if let Some(port) = targets.find(|port| listeners.lacks(*port)) {
+            return not_listening(listeners, port);
+        }
+        let own = self.unchecked_health(service, endpoint);
+        if own.is_ready() { checked } else { own }
+    }
+
+    /// Returns the state that a backend has by itself, if the service does not judge it.
+    fn unchecked_health(&self, service: &Service, endpoint: &Endpoint) -> HealthState {
+        if service.spec.health.is_some() {
+            HealthState::just(Condition::Ready)
+        } else {
+            self.own_health(endpoint)
+        }
+    }
+
+    /// Whether the container has passed its `weft.check`, or else its engine's health check.
+    pub fn passes_own_check(&self, endpoint: &Endpoint) -> bool {
+        self.own_health(endpoint).is_ready()
     }
 
     /// Result of the service's health check, also for a draining backend. A backend is ready if
@@ -112,17 +335,50 @@ impl View {
         HealthState::just(endpoint.engine_health())
     }
 
-    /// Returns the worst condition of each endpoint that is not ready, by draining, its own check
-    /// and those of its services. A service that refuses connections without a ready backend does
-    /// not count: its check selects a leader among healthy ones.
+    /// Returns the worst condition of each endpoint that is not ready, by draining, its own check,
+    /// its listeners and the checks of its services. A service that refuses connections without a
+    /// ready backend does not count: its check selects a leader among healthy ones.
     pub fn unready(&self) -> BTreeMap<EndpointId, Condition> {
-        let own = self.endpoints.iter().map(|e| {
-            if self.is_draining(e) {
-                (e.id, Condition::Draining)
-            } else {
-                (e.id, self.own_health(e).result.condition)
+        let draining = self.endpoints.iter().filter(|e| self.is_draining(e));
+        let draining = draining.map(|e| (e.id, Condition::Draining));
+
+        let mut unready = self.unhealthy();
+        for (id, condition) in draining.chain(self.passed_over()) {
+            let worst = unready.entry(id).or_insert(condition);
+            *worst = condition.max(*worst);
+        }
+        unready
+    }
+
+    /// Returns the backends that don't listen on a port on which another backend does. A port that
+    /// all of them leave unused is no fault of one.
+    pub fn passed_over(&self) -> Vec<(EndpointId, Condition)> {
+        let mut found = Vec::new();
+        if self
+            .endpoints
+            .iter()
+            .all(|e| *self.listeners(e) == Listeners::Open)
+        {
+            return found;
+        }
+
+        for service in self.balanced() {
+            let backends = self.selected(service);
+            for port in service.single_tcp_targets() {
+                let lacking = backends.iter().filter(|e| self.listeners(e).lacks(port));
+                if lacking.clone().count() < backends.len() {
+                    let condition = |e| not_listening(self.listeners(e), port).result.condition;
+                    found.extend(lacking.map(|e| (e.id, condition(e))));
+                }
             }
-        });
+        }
+        found
+    }
+
+    /// Like [`Self::unready`], by checks alone.
+    pub fn unhealthy(&self) -> BTreeMap<EndpointId, Condition> {
+        let endpoints = self.endpoints.iter();
+        let own = endpoints.map(|e| (e.id, self.own_health(e).result.condition));
 
         let checked = self
             .services
@@ -133,30 +389,44 @@ impl View {
             backends.map(|e| (e.id, self.checked(service, e).result.condition))
         });
 
-        let mut unready = BTreeMap::new();
+        let mut unhealthy = BTreeMap::new();
         for (id, condition) in own.chain(checked) {
             if condition != Condition::Ready {
-                let worst = unready.entry(id).or_insert(condition);
+                let worst = unhealthy.entry(id).or_insert(condition);
                 *worst = condition.max(*worst);
             }
         }
-        unready
+        unhealthy
     }
 
     /// Whether the endpoint should get no new connections.
     pub fn is_draining(&self, endpoint: &Endpoint) -> bool {
-        self.draining.contains(&endpoint.node) || endpoint.health().draining.is_some()
+        self.draining.contains(&endpoint.node) || endpoint.health().withdrawn_since().is_some()
+    }
+
+    /// Whether the endpoint keeps its UDP flows although it is drained.
+    pub fn is_finishing(&self, endpoint: &Endpoint) -> bool {
+        let is_stopping = |e: &Endpoint| e.health().stopping.is_some();
+        let mut hosts = self.endpoints.iter().filter(|e| e.is_host());
+        is_stopping(endpoint)
+            || (self.draining.contains(&endpoint.node)
+                && hosts.any(|host| host.node == endpoint.node && is_stopping(host)))
     }
 
     /// Whether the service has backends, but none of them passes its check.
     pub fn lacks_ready(&self, service: &Service) -> bool {
-        let best = self.best(service, self.selected(service));
-        let first = best.first();
-        first.is_some_and(|first| !self.is_healthy(service, first))
+        let mut backends = self.selected(service);
+        self.keep_reachable(&mut backends);
+        !backends.is_empty() && !backends.iter().any(|e| self.is_healthy(service, e))
+    }
+
+    /// Whether the service's check has a result for a backend, and it is a failure.
+    pub fn has_failed_check(&self, service: &Service, endpoint: &Endpoint) -> bool {
+        self.checked(service, endpoint).result.condition == Condition::Failing
     }
 
     pub(super) fn is_healthy(&self, service: &Service, endpoint: &Endpoint) -> bool {
-        self.checked(service, endpoint).result.condition == Condition::Ready
+        self.checked(service, endpoint).is_ready()
     }
 
     /// Whether the node is a member that is known to be alive.
@@ -167,106 +437,4 @@ impl View {
 }
 
 #[cfg(test)]
-mod tests {
-
-    use super::*;
-    use crate::objects::EndpointKind;
-    use crate::objects::{Check, HEALTH_LABEL, HealthCheck, WhenUnready};
-    use crate::objects::{Member, ServicePort, ServiceSpec};
-    use crate::{AddressPlan, ClusterId, EndpointId, Label, Proto};
-
-    const NODES: [NodeId; 2] = [NodeId([1; 32]), NodeId([2; 32])];
-
-    fn service(health: Option<Check>) -> Service {
-        let port = ServicePort::new(Proto::Tcp, 80);
-        let spec = ServiceSpec {
-            health: health.map(HealthCheck::new),
-            ..ServiceSpec::new(Label::parse("web").unwrap(), vec![port])
-        };
-        spec.at([10, 47, 0, 2].into())
-    }
-
-    /// Two hosts with one backend each, and the backends' health labels.
-    fn view(given: [&str; 2]) -> View {
-        let cluster = ClusterId([1; 16]);
-        let plan = AddressPlan::new("10.32.0.0/12".parse().unwrap(), &cluster).unwrap();
-        let mut view = View::empty(NODES[0], cluster, plan);
-        for (number, (node, given)) in (1u8..).zip(NODES.into_iter().zip(given)) {
-            let name = Label::parse("node").unwrap();
-            view.members.push(Member::new(node, name));
-            view.abilities.insert(node, Abilities::OURS);
-            let ip = [10, 32, 0, number].into();
-            let mut endpoint = Endpoint::new(EndpointId([number; 8]), node, ip);
-            endpoint.names = vec![Label::parse("web").unwrap()];
-            endpoint.labels = [(HEALTH_LABEL.to_owned(), given.to_owned())].into();
-            view.endpoints.push(endpoint);
-        }
-        view
-    }
-
-    fn used(view: &View, service: &Service) -> Vec<u8> {
-        let backends = view.backends(service);
-        backends.iter().map(|e| e.id.0[0]).collect()
-    }
-
-    #[test]
-    fn a_checked_backend_gets_nothing_before_it_is_ready() {
-        let checked = service(Some(Check::Tcp));
-        let one = view(["web=ready@1", ""]);
-        assert_eq!(used(&one, &checked), [1]);
-        assert_eq!(used(&one, &service(None)), [1, 2]);
-        let failing = view(["web=failing@1", "web=ready@1"]);
-        assert_eq!(used(&failing, &checked), [2]);
-        // The result of another service's check doesn't count.
-        assert_eq!(used(&view(["web=ready@1", "api=ready@1"]), &checked), [1]);
-    }
-
-    #[test]
-    fn if_no_backend_is_ready_all_are_used() {
-        let checked = service(Some(Check::Tcp));
-        let none = view(["web=failing@1", ""]);
-        assert_eq!(used(&none, &checked), [1, 2]);
-        assert!(none.lacks_ready(&checked));
-        assert!(!none.lacks_ready(&service(None)));
-        let mut refusing = checked.clone();
-        refusing.spec.when_unready = Some(WhenUnready::Refuse);
-        assert!(used(&none, &refusing).is_empty() && none.lacks_ready(&refusing));
-        // The ready backend of a silent host doesn't count.
-        let mut silent = view(["web=failing@1", "web=ready@1"]);
-        silent.members[1].liveness = Liveness::Silent;
-        assert_eq!(used(&silent, &checked), [1]);
-    }
-
-    #[test]
-    fn on_a_host_without_checks_all_backends_are_ready() {
-        let mut mixed = view(["", ""]);
-        mixed.abilities.insert(NODES[1], Abilities::LONGER_VALUES);
-        assert_eq!(used(&mixed, &service(Some(Check::Tcp))), [2]);
-    }
-
-    #[test]
-    fn a_draining_backend_is_used_only_while_no_other_is_healthy() {
-        let checked = service(Some(Check::Tcp));
-        let leader = view(["*=draining@1;web=ready@1", "web=failing@1"]);
-        assert_eq!(used(&leader, &checked), [1]);
-        assert!(!leader.lacks_ready(&checked));
-        assert_eq!(used(&leader, &service(None)), [2]);
-        let next = view(["*=draining@1;web=ready@1", "web=ready@1"]);
-        assert_eq!(used(&next, &checked), [2]);
-        let failing = view(["*=draining@1;web=failing@1", "web=failing@1"]);
-        assert_eq!(used(&failing, &checked), [2]);
-        let mut host = view(["", ""]);
-        host.draining.insert(NODES[1]);
-        assert_eq!(used(&host, &service(None)), [1]);
-        host.draining.insert(NODES[0]);
-        assert_eq!(used(&host, &service(None)), [1, 2]);
-    }
-
-    #[test]
-    fn the_hosts_own_endpoint_drains_all_of_its_containers() {
-        let mut endpoints = view(["*=draining@1", ""]).endpoints;
-        assert_eq!(drained_nodes(&endpoints), BTreeSet::new());
-        endpoints[0].kind = EndpointKind::Host;
-        assert_eq!(drained_nodes(&endpoints), BTreeSet::from([NODES[0]]));
-    }
-}
+mod tests;

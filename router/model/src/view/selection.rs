@@ -9,7 +9,9 @@ use std::sync::{Arc, OnceLock};
 
 use super::View;
 use crate::Label;
-use crate::objects::{BoundName, Domain, Endpoint, Groups, Selector, Service, is_for_all};
+use crate::objects::{
+    BoundName, Domain, Endpoint, Groups, PROJECT_LABEL, Selector, Service, is_for_all,
+};
 
 /// The index of a view, built when it is first needed. Only the core's views keep it, because
 /// nobody changes them. A copy may be changed, so it scans everything.
@@ -277,6 +279,9 @@ impl Index {
         let spec = &service.spec;
         if spec.selector.is_empty() || service.is_of_containers() {
             return self.named(spec.name.as_str());
+        }
+        if let Some(vip) = spec.project_vip() {
+            return self.labelled(PROJECT_LABEL, vip.project);
         }
 
         spec.selector

@@ -293,3 +293,41 @@ fn pods_learn_of_a_forced_deletion_behind_a_network_policy() {
         });
     }
 }
+
+#[test]
+fn a_machine_learns_of_the_forced_deletion_of_a_pod() {
+    let nodes = Nodes::new("ends-pod-outside");
+    let db = nodes.lab.client("db", nodes.hosts[0].subnet());
+    let _server = serve(&db);
+    let to = SocketAddr::from((db.v4(), 80));
+    let egress = json!([{"to": [{"ipBlock": {"cidr": format!("{}/32", db.v4())}}]}]);
+    let policy = json!({"podSelector": {}, "policyTypes": ["Ingress", "Egress"], "egress": egress});
+    nodes.policy("x/p", policy);
+
+    // With `--force`, the pod's object is gone before the runtime stops the pod.
+    for (namespace, name, has_netns) in [
+        ("x", "a", true),
+        ("x", "b", false),
+        ("y", "c", true),
+        ("y", "d", false),
+    ] {
+        let pod = nodes.pod(0, &format!("{namespace}/{name}"));
+        let client = linger(&pod, to);
+        assert_eq!(established(&db), 1);
+
+        nodes.api.delete_all("pods");
+        nodes.lab.wait("the pod is cut off", 20, || {
+            let mut probe = pod.spawn_tool(&["ask", "tcp", &to.to_string(), "--wait", "1"]);
+            probe.wait(Duration::from_secs(10)) != 0
+        });
+        // Its FIN is dropped.
+        drop(client);
+        if !has_netns {
+            let name = pod.sandbox.netns.name();
+            nodes.hosts[0].run(&["ip", "netns", "delete", name]).ok();
+        }
+        pod.sandbox.call("DEL", &json!({})).ok();
+        let what = format!("the server learns of the end of {name}");
+        nodes.lab.wait(&what, 10, || established(&db) == 0);
+    }
+}

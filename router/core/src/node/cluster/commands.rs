@@ -140,6 +140,17 @@ impl Cluster {
             Command::ListenOnIpv4 { id: which, only } => {
                 self.change_health(now, id, &which, |health| health.ipv4_only = only, out)?;
             }
+            Command::SetListeners {
+                id: which,
+                listeners,
+            } => self.change_health(now, id, &which, |health| health.listeners = listeners, out)?,
+            Command::SetStopping {
+                id: which,
+                is_stopping,
+            } => {
+                let change = |health: &mut Health| health.stopping = is_stopping.then_some(seconds);
+                self.change_health(now, id, &which, change, out)?;
+            }
             Command::Drain { id: which, begins } => self.drain(now, id, &which, begins, out)?,
             Command::Confirm => self
                 .request_in_force(now, Purpose::InForce { command: id }, out)

@@ -194,9 +194,7 @@ impl Configured {
         underway: &mut Underway,
     ) -> Result<Running> {
         let config = context.config;
-        let facts = self.facts;
-        let network = self.network;
-        let view = self.view;
+        let (facts, network, view) = (self.facts, self.network, self.view);
 
         let socket = config.run_dir.join(SOCKET);
         let listener = api::listen(&socket, self.control)?;
@@ -231,6 +229,7 @@ impl Configured {
             host: context.host.clone(),
             packets,
             disk: self.disk,
+            entered: Arc::default(),
             docker_api: Arc::new(weft_host::docker_api::DockerApi::new(
                 self.core.clone(),
                 containers.clone(),

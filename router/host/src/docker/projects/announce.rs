@@ -12,11 +12,11 @@ use weft_model::compose::{HeldProject, PlanRequest};
 use weft_model::objects::{Announcement, Object, ProjectPart, ServiceState};
 use weft_model::view::View;
 
-use super::homes::is_running;
 use super::parts::{data_of, names_in_cluster, parts};
 use crate::containers::private_names::Listing;
 use crate::docker::Driver;
 use crate::error::ApiError;
+use crate::system::process::is_running;
 
 /// Pause between two passes, so that a burst of changes causes only one more.
 const PASS_INTERVAL: Duration = Duration::from_millis(100);

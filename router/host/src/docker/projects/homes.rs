@@ -15,6 +15,7 @@ use super::parts::is_in_cluster;
 use crate::docker::mounts::PROJECT_DIRECTORY_LABEL;
 use crate::docker::stored::{read_rows, replace_rows};
 use crate::engine::summary::Summary;
+use crate::system::process::is_running;
 
 #[derive(Debug, Default)]
 pub(in crate::docker) struct Homes {
@@ -23,10 +24,6 @@ pub(in crate::docker) struct Homes {
     stored: BTreeMap<String, Project>,
     /// The project for which other hosts must wait with their claims.
     claiming: Option<String>,
-}
-
-pub(super) fn is_running(pid: u32) -> bool {
-    Path::new(&format!("/proc/{pid}")).exists()
 }
 
 impl Homes {

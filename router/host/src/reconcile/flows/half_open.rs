@@ -33,7 +33,7 @@ impl HalfOpenQueue {
         let away = view.away.iter().filter(|away| !away.is_removed);
         let hosts: BTreeMap<_, _> = away.map(|a| (a.endpoint.ip, a.endpoint.node)).collect();
 
-        let open = ended.iter().filter(|flow| flow.phase.is_some());
+        let open = ended.iter().filter(|flow| flow.is_open());
         self.insert(open.filter_map(|flow| {
             let server = view.overlay_ip(flow.translated_to.ip())?;
             let host = view.member(hosts.get(&server)?)?;

@@ -43,7 +43,7 @@ impl Sources<'_> {
         let of_lans = servers_of_lans(view, departures, &tracked);
         tracked.extend(&departures.deleted);
         tracked.retain(|flow| {
-            is_established(flow) && among(flow.client).or(among(flow.translated_to)).is_some()
+            flow.has_unaware_end() && among(flow.client).or(among(flow.translated_to)).is_some()
         });
         // The host may track many connections, and most endpoints end without leaving any.
         if !tracked.is_empty() {

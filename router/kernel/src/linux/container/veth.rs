@@ -186,6 +186,12 @@ impl WeftNetns {
             .doing(|| "list the tracked flows in weft's network namespace".into())
     }
 
+    /// Returns the UDP flows that have got a reply, and have had a packet in the last `seconds`.
+    pub fn active_udp_flows(&self, seconds: u32) -> Result<Vec<Tracked>> {
+        self.run(|| conntrack::active_udp_flows(seconds))?
+            .doing(|| "list the UDP flows in weft's network namespace".into())
+    }
+
     /// Checks that the container's interface is intact at both ends.
     pub fn check(&self, spec: &VethSpec<'_>) -> Result<()> {
         let broken = |missing| KernelError::Broken {

@@ -25,9 +25,16 @@ pub(crate) const CTA_TUPLE_REPLY: u16 = 2;
 const TCP_STATE: [u16; 3] = [4, 1, 1];
 /// `TCP_CONNTRACK_TIME_WAIT` and `TCP_CONNTRACK_CLOSE`, which nft's `ct count` does not count.
 const TCP_CLOSED: [&[u8]; 2] = [&[7], &[8]];
-/// `TCP_CONNTRACK_ESTABLISHED`, and the range from `_FIN_WAIT` to `_LAST_ACK`.
+const TCP_SYN_SENT: u8 = 1;
+/// `TCP_CONNTRACK_ESTABLISHED` and the next states. A repeated FIN also leads to the last one.
 const TCP_ESTABLISHED: u8 = 3;
-const TCP_CLOSING: std::ops::RangeInclusive<u8> = 4..=6;
+const TCP_FIN_WAIT: u8 = 4;
+const TCP_CLOSE_WAIT: u8 = 5;
+const TCP_LAST_ACK: u8 = 6;
+const CTA_STATUS: u16 = 3;
+const IPS_SEEN_REPLY: u32 = 1 << 1;
+/// Seconds until the entry expires.
+const CTA_TIMEOUT: u16 = 7;
 const CTA_MARK: u16 = 8;
 pub(crate) const CTA_ID: u16 = 12;
 const CTA_ZONE: u16 = 18;
@@ -54,8 +61,8 @@ pub(crate) fn kind(message: u16) -> u16 {
 pub struct Forgotten {
     /// Number of entries, of all protocols.
     pub count: usize,
-    /// The TCP connections among them that no end had closed.
-    pub established: Vec<Tracked>,
+    /// The TCP connections among them whose ends must be told.
+    pub unfinished: Vec<Tracked>,
 }
 
 /// Deletes the connections in the calling thread's namespace that have one of these addresses at
@@ -65,17 +72,17 @@ pub(crate) fn forget(gone: &[IpAddr]) -> io::Result<Forgotten> {
         return Ok(Forgotten::default());
     }
 
-    let mut established = Vec::new();
+    let mut unfinished = Vec::new();
     let count = forget_if(|entry| {
         let tuples = [CTA_TUPLE_ORIG, CTA_TUPLE_REPLY].map(|which| attribute(entry, which));
         let mut addresses = tuples.into_iter().flatten().flat_map(addresses);
         let is_gone = addresses.any(|ip| gone.contains(&ip));
         if is_gone {
-            established.extend(tracked(entry).filter(|f| f.phase == Some(TcpPhase::Established)));
+            unfinished.extend(tracked(entry).filter(Tracked::has_unaware_end));
         }
         is_gone
     })?;
-    Ok(Forgotten { count, established })
+    Ok(Forgotten { count, unfinished })
 }
 
 /// Deletes the TCP and UDP flows in the calling thread's namespace for which `is_stale` returns
@@ -92,6 +99,27 @@ pub(crate) fn forget_flows(is_stale: impl Fn(&Tracked) -> bool) -> io::Result<Ve
 
 /// Returns all flows of one protocol in the calling thread's namespace.
 pub(crate) fn flows(proto: Proto) -> io::Result<Vec<Tracked>> {
+    flows_where(proto, |_| true)
+}
+
+/// Returns the UDP flows in the calling thread's namespace that have got a reply, and have had a
+/// packet in the last `seconds`. Each packet sets the entry's timer to one of two settings.
+pub(crate) fn active_udp_flows(seconds: u32) -> io::Result<Vec<Tracked>> {
+    let mut timeouts = Vec::new();
+    for name in ["udp_timeout", "udp_timeout_stream"] {
+        let value = sysctl::read(&format!("net/netfilter/nf_conntrack_{name}"))?;
+        timeouts.extend(value.and_then(|value| value.parse::<u32>().ok()));
+    }
+
+    flows_where(Proto::Udp, |entry| {
+        let number = |kind| attribute(entry, kind).and_then(be32).unwrap_or(0);
+        let is_recent =
+            |full: &u32| (full.saturating_sub(seconds)..=*full).contains(&number(CTA_TIMEOUT));
+        number(CTA_STATUS) & IPS_SEEN_REPLY != 0 && timeouts.iter().any(is_recent)
+    })
+}
+
+fn flows_where(proto: Proto, is_selected: impl Fn(&[u8]) -> bool) -> io::Result<Vec<Tracked>> {
     let mut found = Vec::new();
     if count() == Some(0) {
         return Ok(found);
@@ -102,7 +130,8 @@ pub(crate) fn flows(proto: Proto) -> io::Result<Vec<Tracked>> {
     for family in [libc::AF_INET, libc::AF_INET6] {
         let request = of_protocol(family as u8, proto);
         socket.each(kind(IPCTNL_MSG_CT_GET), DUMP, &request, |answer| {
-            let flow = answer.body.get(HEADER..).and_then(tracked);
+            let entry = answer.body.get(HEADER..).filter(|entry| is_selected(entry));
+            let flow = entry.and_then(tracked);
             // Kernels before Linux 5.8 ignore the filter.
             found.extend(flow.filter(|flow| flow.proto == proto));
         })?;
@@ -225,8 +254,10 @@ fn tracked(entry: &[u8]) -> Option<Tracked> {
         return None;
     };
     let phase = match TCP_STATE.into_iter().try_fold(entry, attribute) {
+        Some([TCP_SYN_SENT]) => Some(TcpPhase::Unanswered),
         Some([TCP_ESTABLISHED]) => Some(TcpPhase::Established),
-        Some([state]) if TCP_CLOSING.contains(state) => Some(TcpPhase::Closing),
+        Some([TCP_FIN_WAIT | TCP_LAST_ACK]) => Some(TcpPhase::CloseUnanswered),
+        Some([TCP_CLOSE_WAIT]) => Some(TcpPhase::Closing),
         _ => None,
     };
 

@@ -283,7 +283,17 @@ fn element_hash(element: &[u8]) -> u64 {
 
 /// Returns the keys of a set, or none if the set does not exist.
 pub(crate) fn keys(family: TableFamily, table: &str, set: &str) -> io::Result<Vec<Vec<u8>>> {
-    let answers = list_elements(family, table, set)?;
+    keys_by(&open()?, family, table, set)
+}
+
+/// Like [`keys`], in the namespace of a socket.
+pub(crate) fn keys_by(
+    socket: &RawSocket,
+    family: TableFamily,
+    table: &str,
+    set: &str,
+) -> io::Result<Vec<Vec<u8>>> {
+    let answers = dump_elements(socket, family, table, set, usize::MAX)?.unwrap_or_default();
     Ok(each_element(&answers)
         .filter_map(key_of)
         .map(<[u8]>::to_vec)
@@ -309,13 +319,23 @@ pub(crate) fn list_elements_up_to(
     set: &str,
     max: usize,
 ) -> io::Result<Option<Vec<Message>>> {
+    dump_elements(&open()?, family, table, set, max)
+}
+
+fn dump_elements(
+    socket: &RawSocket,
+    family: TableFamily,
+    table: &str,
+    set: &str,
+    max: usize,
+) -> io::Result<Option<Vec<Message>>> {
     let mut body = vec![family.number(), 0, 0, 0];
     push(&mut body, NFTA_SET_ELEM_LIST_TABLE, &terminated(table));
     push(&mut body, NFTA_SET_ELEM_LIST_SET, &terminated(set));
 
     let mut answers = Vec::new();
     let mut count = 0;
-    let result = open()?.each_until(kind(NFT_MSG_GETSETELEM), DUMP, &body, |answer| {
+    let result = socket.each_until(kind(NFT_MSG_GETSETELEM), DUMP, &body, |answer| {
         let message = [answer.into_message()];
         count += each_element(&message).count();
         answers.extend(message);

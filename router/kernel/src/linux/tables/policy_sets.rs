@@ -93,7 +93,7 @@ impl WeftNetns {
 }
 
 /// Parses a key that consists of an address and a port, which is padded to four bytes.
-fn socket_address(key: &[u8]) -> Option<SocketAddr> {
+pub(super) fn socket_address(key: &[u8]) -> Option<SocketAddr> {
     let (ip, [high, low, _, _]) = key.split_last_chunk()?;
     let port = u16::from_be_bytes([*high, *low]);
     Some(SocketAddr::new(ip_address(ip)?, port))

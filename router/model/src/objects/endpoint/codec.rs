@@ -25,10 +25,10 @@ use crate::objects::{
     ALLOW_FROM_LABEL, ALLOW_LABEL, CHECK_LABEL, Check, CheckResult, Condition, ContainerPorts,
     DETAILS_LABEL, ENGINE_HEALTH_LABEL, EPHEMERAL_LABEL, External, GROUPS_LABEL, Groups,
     HEALTH_LABEL, Health, HealthState, LIMIT_MULTICAST_LABEL, LOCAL_PORTS_LABEL, Labels,
-    LimitError, Limits, OutsideTarget, PORTS_LABEL, PUBLISH_LABEL, PortError, Probe, PublicKey,
-    Rate, SERVICE_LABEL, Selector, ServicePort, Span, TargetState, WEIGHT_LABEL, parse_host_port,
-    published_ports_text, read_allow_from, read_container_ports, read_declared_ports,
-    write_container_ports, write_host_ports,
+    LimitError, Limits, Listeners, OutsideTarget, PORTS_LABEL, PUBLISH_LABEL, PortError, Probe,
+    PublicKey, Rate, SERVICE_LABEL, Selector, ServicePort, Span, TargetState, WEIGHT_LABEL,
+    parse_host_port, published_ports_text, read_allow_from, read_container_ports,
+    read_declared_ports, write_container_ports, write_host_ports,
 };
 use crate::underlay::{HostName, NAMES_LABEL};
 use crate::{Label, PodId};
@@ -63,6 +63,11 @@ pub(in crate::objects) const REPORT_LABELS: [&str; 2] = [HEALTH_LABEL, GROUPS_LA
 const WILDCARD: &str = "*";
 /// Entry in the health label of a container whose servers listen on IPv4 only.
 const IPV4_ONLY: &str = "ipv4-only";
+/// Entries in the health label for [`Listeners`].
+const NOT_LISTENING_YET: &str = "starting";
+const CLOSED_PORTS: &str = "closed=";
+/// Reason of a drain that stands for [`Health::stopping`]. Versions before 0.7.0 see only the drain.
+const STOPPING: &str = "stopping";
 /// Flags of an outside target.
 const CUT_OFF: &str = "cut";
 const LATER: &str = "later";
@@ -328,12 +333,19 @@ impl Health {
         let mut health = Self::default();
         for entry in text.split(';') {
             health.ipv4_only |= entry == IPV4_ONLY;
+            if let Some(listeners) = read_listeners(entry) {
+                health.listeners = listeners;
+            }
             let Some((subject, state)) = read_health_entry(entry) else {
                 continue;
             };
 
             if subject == WILDCARD && state.result.condition == Condition::Draining {
-                health.draining = Some(state.since.unwrap_or_default());
+                let since = Some(state.since.unwrap_or_default());
+                match state.result.why.as_deref() {
+                    Some(STOPPING) => health.stopping = since,
+                    _ => health.draining = since,
+                }
             } else if let Ok(service) = Label::parse(subject) {
                 health.services.insert(service, state);
             }
@@ -347,8 +359,19 @@ impl Health {
         if let Some(since) = self.draining {
             entries.push(format!("{WILDCARD}={}@{since}", Condition::Draining));
         }
+        if let Some(since) = self.stopping {
+            entries.push(format!(
+                "{WILDCARD}={}@{since}:{STOPPING}",
+                Condition::Draining
+            ));
+        }
         if self.ipv4_only {
             entries.push(IPV4_ONLY.to_owned());
+        }
+        match &self.listeners {
+            Listeners::Open => {}
+            Listeners::Starting => entries.push(NOT_LISTENING_YET.to_owned()),
+            Listeners::Closed(ports) => entries.push(format!("{CLOSED_PORTS}{}", join(ports))),
         }
 
         for (service, HealthState { result, since }) in &self.services {
@@ -362,6 +385,18 @@ impl Health {
         }
         non_empty(entries.join(";"))
     }
+}
+
+/// Parses the entry `starting`, or one such as `closed=80,443`.
+fn read_listeners(entry: &str) -> Option<Listeners> {
+    if entry == NOT_LISTENING_YET {
+        return Some(Listeners::Starting);
+    }
+
+    // A service can have the name `closed`, but the result of its check is no number.
+    let ports = entry.strip_prefix(CLOSED_PORTS)?.split(',');
+    let ports = ports.take(Listeners::MAX_CLOSED).map(str::parse);
+    ports.collect::<Result<_, _>>().ok().map(Listeners::Closed)
 }
 
 /// Parses an entry such as `web=failing@1766230000:connection refused`.

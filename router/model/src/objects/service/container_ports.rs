@@ -275,6 +275,8 @@ pub(crate) fn seniority(container: &Endpoint) -> u64 {
 /// of the virtual address.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Group<'a> {
+    /// If it took the port from its replicas, their clients would be refused while the rules change.
+    is_joining: bool,
     is_elsewhere: bool,
     /// [`seniority`] of the oldest container.
     since: u64,
@@ -299,6 +301,8 @@ fn groups<'a>(me: &NodeId, endpoints: &'a [Endpoint]) -> BTreeSet<Group<'a>> {
         }
     }
 
+    let joining = endpoints.iter().filter(|e| e.is_joining()).map(|e| e.id);
+    let joining: BTreeSet<_> = joining.collect();
     let mut members: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (endpoint, ports) in requests {
         // Use the name that most containers share, and the first of several such names.
@@ -326,6 +330,7 @@ fn groups<'a>(me: &NodeId, endpoints: &'a [Endpoint]) -> BTreeSet<Group<'a>> {
     let groups = shared
         .into_iter()
         .map(|((project, name, members, stays_on_host), ports)| Group {
+            is_joining: members.iter().all(|(id, ..)| joining.contains(id)),
             is_elsewhere: !members.iter().any(|(_, is_here, ..)| *is_here),
             has_remote_container: members
                 .iter()
@@ -404,6 +409,7 @@ pub(crate) fn services_of_containers(
 pub(crate) fn service_of_container(container: &Endpoint, vip: Ipv4Addr) -> Service {
     let ports = container.published_ports();
     let group = Group {
+        is_joining: false,
         is_elsewhere: false,
         since: seniority(container),
         name: container.called(),

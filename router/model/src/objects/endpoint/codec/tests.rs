@@ -77,16 +77,27 @@ fn any_health() -> impl Strategy<Value = Health> {
             result: CheckResult { condition, why },
             since: Some(since),
         });
+    let listeners = prop_oneof![
+        Just(Listeners::Open),
+        Just(Listeners::Starting),
+        proptest::collection::btree_set(any::<u16>(), 1..=Listeners::MAX_CLOSED)
+            .prop_map(Listeners::Closed),
+    ];
     (
-        any::<Option<u64>>(),
+        any::<[Option<u64>; 2]>(),
         any::<bool>(),
+        listeners,
         btree_map(service, state, 0..3),
     )
-        .prop_map(|(draining, ipv4_only, services)| Health {
-            draining,
-            ipv4_only,
-            services,
-        })
+        .prop_map(
+            |([draining, stopping], ipv4_only, listeners, services)| Health {
+                draining,
+                stopping,
+                ipv4_only,
+                listeners,
+                services,
+            },
+        )
 }
 
 fn any_groups() -> impl Strategy<Value = Groups> {

@@ -1,0 +1,80 @@
+//! Tells the cluster which of this host's containers are [about to stop](crate::containers::stops).
+
+use std::time::{Duration, Instant};
+
+use tracing::debug;
+use weft_core::node::Command;
+use weft_model::EndpointId;
+
+use super::Services;
+use crate::containers::stops::Until;
+use crate::system::process::is_running;
+
+/// Interval for checking whether a mark has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The records change within milliseconds, unless the disk is full or a record has no room.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Keeps the records in line with the marks for as long as the daemon lives.
+pub async fn watch(services: Services) {
+    let Services {
+        core, containers, ..
+    } = services;
+    core.may_write().await;
+    let mut views = core.watch();
+    let mut changes = containers.stops.changes();
+    loop {
+        let view = views.borrow_and_update().clone();
+        let now = Instant::now();
+        containers.stops.end(|id, _, until| {
+            let is_removed = view
+                .iter()
+                .any(|view| view.own_endpoints().all(|e| e.id != id));
+            is_removed
+                || match until {
+                    Until::Time(end) => end <= now,
+                    Until::EndOfProcess(pid) => !is_running(pid),
+                }
+        });
+        changes.mark_unchanged();
+        let marked = containers.stops.marked();
+
+        // All requests are sent before the first answer, so that they share a write to the disk.
+        let mut answers = Vec::new();
+        for endpoint in view.iter().flat_map(|view| view.own_endpoints()) {
+            let (id, is_stopping) = (endpoint.id, marked.contains(&endpoint.id));
+            if is_stopping != endpoint.health().stopping.is_some() {
+                answers.push((id, core.ask(Command::SetStopping { id, is_stopping })));
+            }
+        }
+        let mut has_failed = false;
+        for (id, answer) in answers {
+            if let Err(error) = answer.await {
+                debug!(endpoint = %id, %error, "can't report whether it is stopping; trying again");
+                has_failed = true;
+            }
+        }
+
+        tokio::select! {
+            changed = views.changed() => if changed.is_err() { return },
+            _ = changes.changed() => {}
+            () = tokio::time::sleep(POLL_INTERVAL), if has_failed || !marked.is_empty() => {}
+        }
+    }
+}
+
+impl Services {
+    /// Waits until the records of these endpoints agree with their marks. Returns false if they
+    /// don't in time.
+    pub(super) async fn stops_recorded(&self, ids: &[EndpointId]) -> bool {
+        let mut views = self.core.watch();
+        let agree = views.wait_for(|view| {
+            let marked = self.containers.stops.marked();
+            let own = view.iter().flat_map(|view| view.own_endpoints());
+            let mut selected = own.filter(|e| ids.contains(&e.id));
+            selected.all(|e| marked.contains(&e.id) == e.health().stopping.is_some())
+        });
+        let agreed = tokio::time::timeout(RECORD_TIMEOUT, agree).await;
+        agreed.is_ok()
+    }
+}

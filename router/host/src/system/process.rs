@@ -1,0 +1,7 @@
+//! Other processes of this host.
+
+use std::path::Path;
+
+pub(crate) fn is_running(pid: u32) -> bool {
+    Path::new(&format!("/proc/{pid}")).exists()
+}
