@@ -12,13 +12,16 @@
 //! | `dependencies.rs`, `waiting.rs`, `rows.rs` | waits for services on other hosts |
 //! | `elsewhere.rs` | notes on containers that a command does not reach |
 //! | `exposure.rs` | notes on ports that open on public hosts |
-//! | `start.rs`, `orphans.rs`, `resume.rs`, `vacate.rs`, `release.rs`, `list.rs` | the commands |
+//! | `update.rs`, `replicas.rs`, `docker.rs` | drains and replaces running containers |
+//! | `vips.rs` | virtual IPs for `endpoint_mode: vip` |
+//! | `start.rs`, `orphans.rs`, `resume.rs`, `stop.rs`, `vacate.rs`, `release.rs`, `list.rs` | the commands |
 
 mod arguments;
 mod claim;
 mod constraints;
 mod definitions;
 mod dependencies;
+mod docker;
 mod elsewhere;
 mod exposure;
 mod findings;
@@ -32,12 +35,16 @@ mod plan;
 mod program;
 mod release;
 mod renumber;
+mod replicas;
 mod resume;
 mod rows;
 mod services;
 mod start;
+mod stop;
 mod storage;
+mod update;
 mod vacate;
+mod vips;
 mod waiting;
 
 use std::ffi::OsString;
@@ -51,6 +58,7 @@ use crate::client::Client;
 use crate::remote::DEFERRED_STATUS;
 use arguments::{Arguments, StartKind, Verb};
 use program::Compose;
+use update::ComposeFailed;
 use waiting::Deferred;
 
 #[derive(Debug, Args)]
@@ -62,6 +70,8 @@ Runs Docker Compose 2 or later with the same arguments. Before `up`, `create`, `
 A service belongs to the host that first starts it, or that `deploy.placement` selects. `up` on
 other hosts uses it there. A service that you name always starts here, with this host's data.
 
+`up`, `restart`, `stop` and `down` first drain a container that has another replica.
+
 `ps` and `port` show the project on all hosts. `release` takes it back to bridges on this host.
 weft's own flags must come first.
 
@@ -72,7 +82,7 @@ Examples:
   weft compose ps                 on any host; with --json for programs
   weft compose release            back to bridges")]
 pub(crate) struct ComposeArgs {
-    /// How long to wait for services on other hosts
+    /// How long to wait for services on other hosts, and for new replicas to serve
     #[arg(long, value_name = "TIME", default_value = "2m", value_parser = parse_timeout)]
     dependency_timeout: Duration,
     /// Also move containers of other projects that are in this project's networks
@@ -98,6 +108,15 @@ impl ComposeArgs {
             verb => verb == Verb::Resume,
         }
     }
+
+    /// Whether the command can restart replicas, and then ends.
+    pub(crate) fn restarts_replicas(&self) -> bool {
+        let arguments = Arguments::read(&self.words);
+        match arguments.verb() {
+            Verb::Start(StartKind::Up) => self.can_defer(),
+            verb => verb == Verb::Local && arguments.command[0] == "restart",
+        }
+    }
 }
 
 fn parse_timeout(text: &str) -> Result<Duration, TimeError> {
@@ -111,7 +130,7 @@ pub(crate) fn run(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCod
             eprintln!("weft: {error}");
             Ok(DEFERRED_STATUS.into())
         }
-        result => result,
+        result => result.or_else(|error| Ok(error.downcast::<ComposeFailed>()?.0)),
     }
 }
 
@@ -121,10 +140,17 @@ fn run_verb(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCode> {
     let compose = Compose::find(&arguments)?;
 
     if matches!(arguments.verb(), Verb::Resume | Verb::Local)
-        && let Some(project) = elsewhere::report(&arguments, &compose, client)
-        && let Some(code) = vacate::run(project, &arguments, &compose, client)?
+        && let Some((project, state)) = elsewhere::report(&arguments, &compose, client)
     {
-        return Ok(code);
+        let timeout = args.dependency_timeout;
+        if let Some(state) = state
+            && let Some(code) = stop::run(&project, &state, &arguments, &compose, client, timeout)?
+        {
+            return Ok(code);
+        }
+        if let Some(code) = vacate::run(project, &arguments, &compose, client)? {
+            return Ok(code);
+        }
     }
 
     let done = match arguments.verb() {

@@ -22,7 +22,9 @@ use ssh::Ssh;
 use crate::show::{or_dash, table};
 
 pub(crate) use host::PROGRAMS;
-pub(crate) use run::{DEFERRED_STATUS, MAY_DEFER_VARIABLE, RunRequest, run};
+pub(crate) use run::{
+    AWAITS_REPLICAS_VARIABLE, DEFERRED_STATUS, MAY_DEFER_VARIABLE, RunRequest, run,
+};
 pub(crate) use up::{Row, UpRequest, up};
 pub(crate) use upgrade::{UpgradeArgs, previous_program, upgrade};
 

@@ -17,8 +17,8 @@ use weft_model::Label;
 use weft_model::carrier::Why;
 use weft_model::control::{PeerRow, Starting, Status};
 use weft_model::objects::{
-    Attached, ENGINE_HEALTH_LABEL, EndpointKind, EndpointRow, HEALTH_LABEL, Labels, Liveness,
-    NameRow, NetworkRow, NetworkView, NodeRow, PUBLISH_LABEL, PortReservation, Presence,
+    Attached, Drained, ENGINE_HEALTH_LABEL, EndpointKind, EndpointRow, HEALTH_LABEL, Labels,
+    Liveness, NameRow, NetworkRow, NetworkView, NodeRow, PUBLISH_LABEL, PortReservation, Presence,
     is_interpreted, is_plain_label,
 };
 use weft_model::underlay::{Offload, OffloadState};
@@ -661,6 +661,13 @@ pub(crate) struct JsonFlag {
     /// Print JSON instead of text
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+/// Warns if not every host has confirmed a drain.
+pub(crate) fn warn_if_unconfirmed(drained: &Drained) {
+    if let Some(why) = &drained.unconfirmed {
+        eprintln!("weft: warning: some new connections may still be sent there: {why}");
+    }
 }
 
 #[cfg(test)]

@@ -140,22 +140,15 @@ fn drain_and_show(
     show::data(common.json.json, &drained, |drained| {
         show::drained(drained, undo)
     });
-    warn_of(&drained);
+    show::warn_if_unconfirmed(&drained);
     Ok(())
-}
-
-/// Warns if not every host has confirmed.
-pub(crate) fn warn_of(drained: &Drained) {
-    if let Some(why) = &drained.unconfirmed {
-        eprintln!("weft: warning: some new connections may still be sent there: {why}");
-    }
 }
 
 pub(super) fn stop(args: StopArgs, client: &Client) -> anyhow::Result<()> {
     super::environment::need_root("weft stop")?;
     let StopArgs { container, common } = args;
     let drained = drain(client, ToDrain::Container(container), false, common.limit)?;
-    warn_of(&drained);
+    show::warn_if_unconfirmed(&drained);
 
     for row in &drained.containers {
         stop_workload(row).with_context(|| {

@@ -50,6 +50,7 @@ pub(crate) fn execute(cli: Cli, mut words: Vec<OsString>) -> anyhow::Result<Exit
         input,
         json,
         can_defer: matches!(&cli.command, Command::Compose(args) if args.can_defer()),
+        restarts_replicas: matches!(&cli.command, Command::Compose(args) if args.restarts_replicas()),
     };
 
     // Without a terminal, the host takes the user for a program and does not ask.

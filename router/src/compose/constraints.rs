@@ -8,7 +8,9 @@ use weft_model::NodeName;
 use super::model::{Model, Service};
 
 /// Keys of `deploy` that Compose or weft applies. Swarm alone applies the others.
-const APPLIED: [&str; 5] = [
+const APPLIED: [&str; 7] = [
+    "endpoint_mode",
+    "update_config",
     "mode",
     "placement",
     "replicas",

@@ -19,8 +19,12 @@ use crate::client::Client;
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints the notes for a command that acts on existing containers. Returns the name of the
-/// project, if it is known.
-pub(super) fn report(arguments: &Arguments, compose: &Compose, client: &Client) -> Option<String> {
+/// project if it is known, and its state if the daemon answers.
+pub(super) fn report(
+    arguments: &Arguments,
+    compose: &Compose,
+    client: &Client,
+) -> Option<(String, Option<ProjectState>)> {
     // Reading the project would leave an empty pipe for the user's command.
     let inherited = std::env::var("COMPOSE_ENV_FILES").unwrap_or_default();
     if arguments
@@ -33,7 +37,7 @@ pub(super) fn report(arguments: &Arguments, compose: &Compose, client: &Client) 
     let project = project_name(arguments, compose).ok()??;
     let Ok(state) = client.get_within::<ProjectState>(DAEMON_TIMEOUT, &project_path(&project))
     else {
-        return Some(project);
+        return Some((project, None));
     };
 
     let mut notes = unaffected(arguments, &state);
@@ -60,7 +64,7 @@ pub(super) fn report(arguments: &Arguments, compose: &Compose, client: &Client) 
     for note in notes {
         eprintln!("weft: note: {note}");
     }
-    Some(project)
+    Some((project, Some(state)))
 }
 
 /// Says what a command that stops containers means for copies that have served beside another one.

@@ -336,6 +336,12 @@ impl Service {
         self.network_mode.as_deref() == Some("host")
     }
 
+    /// Whether it has no network namespace of its own.
+    pub(super) fn shares_network(&self) -> bool {
+        let mode = self.network_mode.as_deref().unwrap_or_default();
+        self.is_in_host_network() || mode.starts_with("service:") || mode.starts_with("container:")
+    }
+
     pub(super) fn is_replicated(&self) -> bool {
         self.labels
             .get(REPLICATED_LABEL)

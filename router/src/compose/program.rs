@@ -1,7 +1,7 @@
 //! Runs the real Compose.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, Seek};
@@ -58,6 +58,16 @@ fn exit_code(status: std::process::ExitStatus) -> ExitCode {
 fn failure_of(command: &mut Command) -> Result<Option<ExitCode>> {
     let status = command.status().context("can't run Compose")?;
     Ok((!status.success()).then(|| exit_code(status)))
+}
+
+/// Finds the names in lines of progress such as `Container shop-web-1  Recreate`.
+fn ending_in(progress: &str) -> BTreeSet<String> {
+    let words: Vec<&str> = progress.split_whitespace().collect();
+    let names = words.windows(3).filter_map(|words| match words {
+        ["Container", name, "Recreate" | "Stopping" | "Removing"] => Some((*name).to_owned()),
+        _ => None,
+    });
+    names.collect()
 }
 
 /// Returns the directory of the user's settings for Docker's command line.
@@ -254,6 +264,36 @@ impl Compose {
         Ok(pairs
             .map(|(name, hash)| (name.to_owned(), hash.to_owned()))
             .collect())
+    }
+
+    /// Returns the names of the containers that `up` with these arguments would replace or remove.
+    /// Only a dry run agrees with Compose on that: `config --hash` differs from the containers'
+    /// hashes for some files, and knows neither images nor dependents.
+    pub(super) fn ending_containers(&self, selection: &[String]) -> Result<BTreeSet<String>> {
+        let up = [
+            "--ansi=never",
+            "--progress=plain",
+            "--dry-run",
+            "up",
+            "--no-start",
+        ];
+        let up = [&up[..], &["--no-build", "--pull=never"]].concat();
+        let words: Vec<&str> = up
+            .into_iter()
+            .chain(selection.iter().map(String::as_str))
+            .collect();
+
+        let mut command = self.command(&words, Stdio::null())?;
+        let output = command.output().context("can't run Compose")?;
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if !output.status.success() {
+            eprintln!(
+                "weft: warning: containers may stop without a drain or a successor, because \
+                 Compose's dry run has failed: {}",
+                text.trim().lines().last().unwrap_or_default()
+            );
+        }
+        Ok(ending_in(&text))
     }
 
     /// Fails if Compose would use another engine than the one with this id, which weft serves.

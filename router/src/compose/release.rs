@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
-use weft_model::compose::{LeaveRequest, Left, ProjectState};
+use weft_model::compose::{LeaveRequest, Left};
 
 use super::arguments::Arguments;
 use super::list::project_state;
 use super::networks::bridge;
 use super::program::Compose;
 use super::start::request_move;
+use super::vips;
 use crate::client::Client;
 use crate::show;
 
@@ -66,9 +67,8 @@ pub(super) fn release(
     };
 
     let project = &request.project;
-    let ProjectState {
-        is_held, services, ..
-    } = project_state(client, project)?;
+    let state = project_state(client, project)?;
+    let (is_held, services) = (state.is_held, &state.services);
     if is_held
         && services
             .iter()
@@ -87,6 +87,7 @@ pub(super) fn release(
         ..request.clone()
     };
     let left: Left = request_move(client, "/v1/compose/release", &request, &basic)?;
+    vips::remove_with_last_host(client, project, &state);
 
     show::data(arguments.has(&["--json"]), &left, |left| {
         let mut text = if is_held {

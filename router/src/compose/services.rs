@@ -14,6 +14,7 @@ use super::keys;
 use super::model::{Model, Port, Service};
 use super::networks::{self, Prepared};
 use super::renumber::Renumbering;
+use super::update;
 
 /// Added to a port that can't be published, for the override file: 22 becomes 2222.
 const OTHER_PORT: u16 = 2200;
@@ -75,6 +76,7 @@ pub(super) fn examine(
         check_ports(name, service, &mut own);
         check_host_access(name, service, &mut own);
         keys::check_service(name, service, &on_weft, &mut own);
+        update::check_keys(name, service, &mut own);
         note_default_address(name, service, engine, &mut own);
         if !services.contains(&name) {
             // The override file is for all hosts, so it keeps their changes.

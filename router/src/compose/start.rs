@@ -27,6 +27,8 @@ use super::program::Compose;
 use super::rows::rows_of;
 use super::services::examine;
 use super::storage::filled_sources;
+use super::update::{Prepared, Update};
+use super::vips;
 use super::waiting::{Deferred, Verdict, Waiter, verdict, whereabouts};
 use crate::client::{Client, WRITE_TIMEOUT};
 use crate::show;
@@ -153,6 +155,7 @@ impl<'a> Start<'a> {
         let (plan, state) = self.claimant().settle(&request)?;
         if !self.arguments.is_dry_run() {
             self.hold(project, &moved, &request)?;
+            vips::reconcile(self.client, self.model, &plan.lasting())?;
         }
 
         let lasting = plan.lasting();
@@ -171,7 +174,12 @@ impl<'a> Start<'a> {
             }
         }
         if plan.elsewhere.is_empty() {
-            return Err(self.compose.exec(&self.arguments.command));
+            let prepared = self.update().prepare(&lasting, &request.selected)?;
+            let words = match prepared.has_started {
+                true => self.without_dependencies(&request, &plan.here),
+                false => self.arguments.command.clone(),
+            };
+            return self.update().finish(&prepared, &words);
         }
         let result = self.start_beside_others(&request, &plan, &state);
         if result.as_ref().is_err_and(|error| error.is::<Deferred>())
@@ -195,6 +203,23 @@ impl<'a> Start<'a> {
             }
         }
         Ok(None)
+    }
+
+    fn update(&self) -> Update<'a> {
+        Update {
+            arguments: self.arguments,
+            kind: self.kind,
+            compose: self.compose,
+            client: self.client,
+            model: self.model,
+            timeout: self.wait_timeout().unwrap_or(self.args.dependency_timeout),
+        }
+    }
+
+    fn wait_timeout(&self) -> Option<Duration> {
+        let seconds = self.arguments.values(&["--wait-timeout"]).last()?;
+        let seconds = seconds.parse().ok().filter(|seconds| *seconds > 0);
+        seconds.map(Duration::from_secs)
     }
 
     fn claimant(&self) -> Claimant<'a> {
@@ -327,6 +352,7 @@ impl<'a> Start<'a> {
             && !self.arguments.has(&["--no-start", "--no-deps"])
             && !self.arguments.is_dry_run();
         let mut last = plan.here.clone();
+        let mut earlier = Vec::new();
         if waits {
             let waiter = Waiter {
                 client: self.client,
@@ -337,9 +363,13 @@ impl<'a> Start<'a> {
             let first = self.first(request, plan, state);
             for name in &first {
                 waiter.wait(awaited(self.model, &[name]))?;
-                if let Some(code) = self.up_alone(name, &["--detach"])? {
+                let prepared = self.update().prepare(&[name], &[])?;
+                if !prepared.has_started
+                    && let Some(code) = self.up_alone(name, &["--detach"])?
+                {
                     return Ok(code);
                 }
+                earlier.push(prepared);
                 self.claimant().announce(&plan.lasting())?;
             }
 
@@ -352,36 +382,39 @@ impl<'a> Start<'a> {
             waiter.wait(awaited(self.model, &last))?;
         }
 
+        let mut prepared = self.update().prepare(&last, &request.selected)?;
+        if let Some(first) = earlier.into_iter().next() {
+            prepared.continue_from(first);
+        }
+
         let words = self.without_dependencies(request, &last);
         if waits && self.arguments.has(&["--wait"]) {
-            return self.run_and_wait(&words, plan, state);
+            return self.run_and_wait(&prepared, &words, plan, state);
         }
-        Err(self.compose.exec(&words))
+        self.update().finish(&prepared, &words)
     }
 
     /// Runs `up --wait`, and then waits for the services that Compose can't see.
     fn run_and_wait(
         &self,
+        prepared: &Prepared<'_>,
         words: &[OsString],
         plan: &Plan<'a>,
         state: &ProjectState,
     ) -> Result<ExitCode> {
         let began = Instant::now();
-        if let Some(code) = self.compose.run(words)? {
+        if let Some(code) = self.update().run_command(prepared, words)? {
             return Ok(code);
         }
 
-        let seconds = self.arguments.values(&["--wait-timeout"]).last();
-        let seconds = seconds
-            .and_then(|text| text.parse().ok())
-            .filter(|seconds| *seconds > 0);
+        let timeout = self.wait_timeout();
         let waiter = Waiter {
             client: self.client,
             project: &self.model.name,
-            timeout: seconds.map_or(self.args.dependency_timeout, Duration::from_secs),
+            timeout: timeout.unwrap_or(self.args.dependency_timeout),
         };
         // Compose has used a part of `--wait-timeout`.
-        let since = seconds.map_or_else(Instant::now, |_| began);
+        let since = timeout.map_or_else(Instant::now, |_| began);
         waiter.wait_at_end(awaited_at_end(self.model, &plan.here, state), since)?;
         Ok(ExitCode::SUCCESS)
     }

@@ -29,6 +29,8 @@ const WATCH: &str = concat!(
 
 /// Set for a command that may end with [`DEFERRED_STATUS`] instead of waiting for another host.
 pub(crate) const MAY_DEFER_VARIABLE: &str = "WEFT_MAY_DEFER";
+/// Set for a command that must not end before the replicas that it has restarted serve again.
+pub(crate) const AWAITS_REPLICAS_VARIABLE: &str = "WEFT_AWAITS_REPLICAS";
 /// `EX_TEMPFAIL` of sysexits.h: the command is to run again after the other hosts.
 pub(crate) const DEFERRED_STATUS: u8 = 75;
 /// How often a host may defer before it has to wait. A round starts one level of dependencies.
@@ -43,6 +45,8 @@ pub(crate) struct RunRequest {
     pub(crate) json: bool,
     /// The command understands [`MAY_DEFER_VARIABLE`].
     pub(crate) can_defer: bool,
+    /// The command understands [`AWAITS_REPLICAS_VARIABLE`].
+    pub(crate) restarts_replicas: bool,
 }
 
 impl RunRequest {
@@ -122,6 +126,11 @@ pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
         let switches = may_defer
             .then_some(MAY_DEFER_VARIABLE)
             .into_iter()
+            .chain(
+                request
+                    .restarts_replicas
+                    .then_some(AWAITS_REPLICAS_VARIABLE),
+            )
             .collect();
         let result = run_on(host, request, &replay, switches);
         status = result.as_ref().map_or(1, status_of);

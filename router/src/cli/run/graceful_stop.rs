@@ -6,9 +6,10 @@ use weft_model::EndpointId;
 use weft_model::objects::{Attached, ToDrain};
 
 use crate::cli::RunArgs;
-use crate::cli::drain::{drain, warn_of};
+use crate::cli::drain::drain;
 use crate::client::Client;
 use crate::process::Process;
+use crate::show::warn_if_unconfirmed;
 
 pub(super) struct GracefulStop {
     client: Client,
@@ -43,7 +44,7 @@ impl GracefulStop {
         std::thread::spawn(move || {
             let what = ToDrain::Endpoint(self.endpoint);
             match drain(&self.client, what, false, self.limit) {
-                Ok(drained) => warn_of(&drained),
+                Ok(drained) => warn_if_unconfirmed(&drained),
                 Err(error) => eprintln!("weft: can't drain its services: {error:#}"),
             }
             // Fails if the command has just ended.

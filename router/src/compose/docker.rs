@@ -1,0 +1,72 @@
+//! Runs Docker's own command line, for single containers that Compose can't address.
+
+use std::collections::BTreeSet;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, bail};
+use weft_model::objects::{COMPOSE_SERVICE_LABEL, ONE_OFF_LABEL, PROJECT_LABEL};
+
+/// Number of lines that are shown from the log of a container that has failed.
+const LOG_LINES: &str = "20";
+
+fn output(words: &[&str]) -> Result<String> {
+    let mut command = Command::new("docker");
+    let output = command.args(words).stdin(Stdio::null()).output();
+    let output = output.context("can't run docker")?;
+    if !output.status.success() {
+        let why = String::from_utf8_lossy(&output.stderr);
+        bail!("docker {} has failed: {}", words[0], why.trim());
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Returns the ids of a service's containers. The daemon learns of new ones a moment later.
+pub(super) fn containers(project: &str, service: &str) -> Result<Vec<String>> {
+    let filters = [
+        (PROJECT_LABEL, project),
+        (COMPOSE_SERVICE_LABEL, service),
+        (ONE_OFF_LABEL, "False"),
+    ];
+    let filters = filters.map(|(key, value)| format!("--filter=label={key}={value}"));
+    let mut words = vec!["ps", "--all", "--quiet", "--no-trunc"];
+    words.extend(filters.iter().map(String::as_str));
+    Ok(output(&words)?.lines().map(str::to_owned).collect())
+}
+
+/// Returns why a container will not become ready, or `None` if it still can.
+pub(super) fn failure(id: &str) -> Result<Option<String>> {
+    let format = "--format={{.State.Status}} {{.State.ExitCode}} {{.RestartCount}} \
+        {{if .State.Health}}{{.State.Health.Status}}{{end}}";
+    let state = output(&["container", "inspect", format, id])?;
+    Ok(match state.split_whitespace().collect::<Vec<_>>()[..] {
+        ["exited" | "restarting" | "dead", status, ..] => {
+            Some(format!("has exited with status {status}"))
+        }
+        [_, _, _, "unhealthy"] => Some("is unhealthy".to_owned()),
+        [_, _, restarts, ..] if restarts != "0" => Some("keeps exiting".to_owned()),
+        _ => None,
+    })
+}
+
+/// Prints the end of a container's log on standard error.
+pub(super) fn show_log(id: &str) {
+    let mut command = Command::new("docker");
+    command.args(["logs", "--tail", LOG_LINES, id]);
+    // Docker says itself if its log driver can't be read.
+    let _ = command
+        .stdin(Stdio::null())
+        .stdout(std::io::stderr())
+        .status();
+}
+
+/// Stops and removes containers. `timeout` replaces their `stop_grace_period`.
+pub(super) fn remove(ids: &BTreeSet<&str>, timeout: Option<&str>) -> Result<()> {
+    if ids.is_empty() {
+        return Ok(());
+    }
+
+    let ids: Vec<&str> = ids.iter().copied().collect();
+    let flags: Vec<&str> = timeout.into_iter().flat_map(|time| ["-t", time]).collect();
+    output(&[&["stop"], &flags[..], &ids].concat())?;
+    output(&[&["rm"], &ids[..]].concat()).map(drop)
+}

@@ -1,0 +1,67 @@
+//! `stop`, `restart` and `down`, which end running containers.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use weft_model::compose::ProjectState;
+
+use super::arguments::Arguments;
+use super::program::Compose;
+use super::replicas::{Replicas, is_awaited};
+use super::vips;
+use crate::client::Client;
+
+/// Drains the containers that the command ends. Returns `None` if the rest is left to Compose.
+pub(super) fn run(
+    project: &str,
+    state: &ProjectState,
+    arguments: &Arguments,
+    compose: &Compose,
+    client: &Client,
+    timeout: Duration,
+) -> Result<Option<ExitCode>> {
+    let verb = &arguments.command[0];
+    let stops = ["stop", "restart", "down"].iter().any(|name| verb == name)
+        || (verb == "rm" && arguments.has(&["-s", "--stop"]));
+    if !stops || arguments.is_dry_run() {
+        return Ok(None);
+    }
+
+    // Containers must also stop while the daemon has a fault.
+    let replicas = drain(project, arguments, client);
+    let replicas = replicas.inspect_err(|error| {
+        eprintln!(
+            "weft: warning: can't drain the containers, so some requests can fail: {error:#}"
+        );
+    });
+    if verb == "down" && arguments.operands.is_empty() {
+        vips::remove_with_last_host(client, project, state);
+    }
+
+    if verb != "restart" || !is_awaited() {
+        return Ok(None);
+    }
+    let replicas = replicas?;
+    if let Some(code) = compose.run(&arguments.command)? {
+        return Ok(Some(code));
+    }
+    replicas.await_all(timeout)?;
+    Ok(Some(ExitCode::SUCCESS))
+}
+
+fn drain<'a>(
+    project: &'a str,
+    arguments: &'a Arguments,
+    client: &'a Client,
+) -> Result<Replicas<'a>> {
+    let replicas = Replicas::read(client, project, arguments)?;
+    let named = &arguments.operands;
+    let all = replicas.before.iter();
+    let ending = all.filter(|one| named.is_empty() || named.contains(&one.service));
+    replicas.drain(
+        &replicas.before,
+        &ending.map(|one| one.id.as_str()).collect(),
+    )?;
+    Ok(replicas)
+}

@@ -1,0 +1,391 @@
+//! Prepares a command that may replace running containers, so that no request fails.
+//!
+//! ```text
+//! build and pull --> ask Compose which containers it would end --> drain them --> the user's command
+//!                                    \--> start-first: new containers, wait, drain and remove the old
+//! ```
+
+mod overlap;
+mod start_first;
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use weft_model::compose::Replica;
+
+use super::arguments::{Arguments, StartKind};
+use super::model::Model;
+use super::program::Compose;
+use super::replicas::{Replicas, is_awaited};
+use crate::client::Client;
+use overlap::Overlap;
+pub(super) use start_first::check_keys;
+use start_first::{Order, order};
+
+/// Flags that recreate the selected services although they are up to date.
+const FORCING: [&str; 3] = ["--force-recreate", "--renew-anon-volumes", "-V"];
+const FORCING_DEPENDENCIES: &str = "--always-recreate-deps";
+
+/// Compose has failed, and has said why.
+#[derive(Debug, thiserror::Error)]
+#[error("Compose has failed")]
+pub(super) struct ComposeFailed(pub(super) ExitCode);
+
+pub(super) struct Update<'a> {
+    pub(super) arguments: &'a Arguments,
+    pub(super) kind: StartKind,
+    pub(super) compose: &'a Compose,
+    pub(super) client: &'a Client,
+    pub(super) model: &'a Model,
+    /// How long a container may take until it serves.
+    pub(super) timeout: Duration,
+}
+
+/// The work that is done before the user's command.
+pub(super) struct Prepared<'a> {
+    replicas: Replicas<'a>,
+    /// Flags that must not take effect a second time.
+    spent: Vec<&'static str>,
+    /// Services that were started before the command, and that Compose would run a second time.
+    jobs: Vec<String>,
+    /// All containers are up to date, and some were started.
+    pub(super) has_started: bool,
+}
+
+impl<'a> Update<'a> {
+    /// `services` are those that the command starts here, and `selected` those that the user has
+    /// not merely got as dependencies.
+    pub(super) fn prepare(
+        &self,
+        services: &[&String],
+        selected: &[&String],
+    ) -> Result<Prepared<'a>> {
+        let mut prepared = Prepared {
+            replicas: Replicas::read(self.client, &self.model.name, self.arguments)?,
+            spent: Vec::new(),
+            jobs: Vec::new(),
+            has_started: false,
+        };
+        let before = prepared.replicas.before.clone();
+        if !self.may_protect(&before, services) {
+            return Ok(prepared);
+        }
+        if self.arguments.is_dry_run() {
+            let ending = self.ending(&before, services, &[])?;
+            for name in self.overlapping(services, &before, &ending) {
+                eprintln!(
+                    "weft: note: unlike in this plan, {name} starts before its old containers stop"
+                );
+            }
+            return Ok(prepared);
+        }
+
+        if self.get_images(services)? {
+            prepared.spent.push("--build");
+        }
+        let is_forced = |name: &&&String| match selected.contains(name) {
+            true => self.arguments.has(&FORCING),
+            false => self.arguments.has(&[FORCING_DEPENDENCIES]),
+        };
+        let forced: Vec<&String> = services.iter().filter(is_forced).copied().collect();
+        let ending = self.ending(&before, services, &forced)?;
+        let overlapping = self.overlapping(services, &before, &ending);
+        if overlapping.is_empty() {
+            prepared.replicas.drain(&before, &ids(&ending))?;
+            return Ok(prepared);
+        }
+
+        // The other services stay as they are if the new containers fail.
+        let needed = self.model.closure(overlapping.iter().copied(), &|_| false);
+        let (early, late): (Vec<&String>, Vec<&String>) =
+            services.iter().partition(|name| needed.contains(name));
+        let mut dependencies = early.clone();
+        dependencies.retain(|name| !overlapping.contains(name));
+        self.recreate(&prepared.replicas, &dependencies, services, &forced)?;
+        let overlap = Overlap {
+            update: self,
+            replicas: &prepared.replicas,
+            services: &overlapping,
+            ending: &ending,
+        };
+        overlap.run(&early, &late)?;
+        self.recreate(&prepared.replicas, &late, services, &forced)?;
+
+        let now = prepared.replicas.current()?;
+        let runs = |name: &str| {
+            now.iter()
+                .any(|one| one.service == name && one.state.is_running())
+        };
+        dependencies.retain(|name| self.model.is_job(name) || !runs(name));
+        prepared.jobs = dependencies.into_iter().cloned().collect();
+        prepared
+            .spent
+            .extend(FORCING.iter().chain([&FORCING_DEPENDENCIES]));
+        prepared.has_started = true;
+        Ok(prepared)
+    }
+
+    /// Returns those of `all` containers that the command ends among these services.
+    fn ending<'r>(
+        &self,
+        all: &'r [Replica],
+        services: &[&String],
+        forced: &[&String],
+    ) -> Result<Vec<&'r Replica>> {
+        let names = self.compose.ending_containers(&self.selection(services))?;
+        let ending = all
+            .iter()
+            .filter(|one| names.contains(&one.name) || forced.contains(&&one.service));
+        Ok(ending.collect())
+    }
+
+    /// Whether a running container could have a substitute. Otherwise the command needs no
+    /// preparation, which runs Compose once more.
+    fn may_protect(&self, before: &[Replica], services: &[&String]) -> bool {
+        let can_end = matches!(
+            self.kind,
+            StartKind::Up | StartKind::Create | StartKind::Scale
+        );
+        let mut running = before.iter().filter(|one| one.state.is_running());
+        can_end
+            && !services.is_empty()
+            && running.any(|one| {
+                let service = self.model.services.get(&one.service);
+                one.has_remote_substitute
+                    || service.is_some_and(start_first::is_requested)
+                    || before
+                        .iter()
+                        .any(|other| other.service == one.service && other.id != one.id)
+            })
+    }
+
+    /// Builds and pulls as the command would, because a new image replaces containers. Returns
+    /// whether it has built.
+    fn get_images(&self, services: &[&String]) -> Result<bool> {
+        let flag = self
+            .arguments
+            .values(&["--pull"])
+            .last()
+            .filter(|flag| *flag != "policy");
+        let has_policy = |name: &str, wanted: &str| {
+            flag.or(self.model.services[name].source["pull_policy"].as_str()) == Some(wanted)
+        };
+        let names = services.iter().map(|name| name.as_str());
+
+        let pulled: Vec<&str> = names
+            .clone()
+            .filter(|name| has_policy(name, "always"))
+            .collect();
+        if !pulled.is_empty() {
+            // The user's command reports an image that is missing.
+            let pull = ["pull", "--ignore-pull-failures", "--policy=always"];
+            self.run(&[&pull[..], &pulled].concat())?;
+        }
+
+        let builds_all = self.arguments.has(&["--build"]);
+        let built = names.filter(|name| {
+            !self.model.services[*name].source["build"].is_null()
+                && (builds_all || has_policy(name, "build"))
+        });
+        let built: Vec<&str> = built.collect();
+        if !built.is_empty() && !self.arguments.has(&["--no-build"]) {
+            self.run(&[&["build"], &built[..]].concat())?;
+        }
+        Ok(builds_all)
+    }
+
+    /// Returns the flags and operands with which `up` treats these services as the command does.
+    fn selection(&self, services: &[&String]) -> Vec<String> {
+        let mut words =
+            self.arguments
+                .written(&["--no-recreate", "--remove-orphans", "-t", "--timeout"]);
+        words.push("--no-deps".to_owned());
+        let scales = self
+            .scales()
+            .filter(|(name, _)| services.iter().any(|own| own == name));
+        words.extend(scales.map(|(name, count)| format!("--scale={name}={count}")));
+        words.extend(services.iter().map(|name| (*name).clone()));
+        words
+    }
+
+    /// Returns the numbers of containers that the command line sets.
+    fn scales(&self) -> impl Iterator<Item = (&str, usize)> {
+        let operands = self.arguments.operands.iter().map(String::as_str);
+        let words = self.arguments.values(&["--scale"]).chain(operands);
+        words.filter_map(|word| {
+            let (name, count) = word.split_once('=')?;
+            Some((name, count.parse().ok()?))
+        })
+    }
+
+    fn wanted_count(&self, name: &str) -> usize {
+        let source = &self.model.services[name].source;
+        let in_file = source["deploy"]["replicas"]
+            .as_u64()
+            .or(source["scale"].as_u64());
+        let given = self.scales().filter(|(own, _)| *own == name).last();
+        given.map_or(in_file.unwrap_or(1) as usize, |(_, count)| count)
+    }
+
+    /// Returns the services whose new containers start beside the old ones.
+    fn overlapping<'s>(
+        &self,
+        services: &[&'s String],
+        before: &[Replica],
+        ending: &[&Replica],
+    ) -> Vec<&'s String> {
+        if self.kind != StartKind::Up || self.arguments.has(&["--no-start"]) {
+            return Vec::new();
+        }
+
+        let renews_volumes = self.arguments.has(&FORCING[1..]);
+        let mut overlapping = Vec::new();
+        for &name in services.iter().filter(|name| self.wanted_count(name) > 0) {
+            let own = ending.iter().filter(|one| one.service == *name);
+            let running: Vec<&Replica> =
+                own.filter(|one| one.state.is_running()).copied().collect();
+            let serving = running
+                .iter()
+                .filter(|one| one.is_ready && !one.has_remote_substitute);
+            let count = serving.count();
+            let is_all_that_serves =
+                count > 1 && before.iter().filter(|one| one.service == *name).count() == count;
+            match order(self.model, name, &running, renews_volumes) {
+                Order::StopFirst if is_all_that_serves => eprintln!(
+                    "weft: note: all containers of {name} stop at once; to keep serving, set \
+                     deploy.update_config.order: start-first"
+                ),
+                Order::StopFirst => {}
+                Order::StartFirst => overlapping.push(name),
+                Order::Hindered(why) => eprintln!(
+                    "weft: note: the old container of {name} stops before the new one starts, \
+                     because {why}"
+                ),
+            }
+        }
+        overlapping
+    }
+
+    /// Drains and replaces the outdated containers of `services`, without starting the new ones.
+    /// `all` are the services of the command.
+    fn recreate(
+        &self,
+        replicas: &Replicas<'_>,
+        services: &[&String],
+        all: &[&String],
+        forced: &[&String],
+    ) -> Result<()> {
+        if services.is_empty() {
+            return Ok(());
+        }
+
+        // Some versions of Compose take a service for changed if its dependencies are left out.
+        let mut selected = self.model.closure(services.iter().copied(), &|_| false);
+        selected.retain(|name| all.contains(name));
+        let forced: Vec<&String> = services
+            .iter()
+            .filter(|name| forced.contains(name))
+            .copied()
+            .collect();
+        let containers = replicas.current()?;
+        replicas.drain(
+            &containers,
+            &ids(&self.ending(&containers, &selected, &forced)?),
+        )?;
+
+        self.run(&self.up(&["--no-start"], &selected))?;
+        if !forced.is_empty() {
+            let up = self.up(&["--no-start", FORCING[0]], &forced);
+            self.run(&[up, self.arguments.written(&FORCING[1..])].concat())?;
+        }
+        Ok(())
+    }
+
+    /// Returns a command for these services that gets no images which the user has forbidden.
+    fn up(&self, flags: &[&str], services: &[&String]) -> Vec<String> {
+        let mut words: Vec<String> = ["up"]
+            .iter()
+            .chain(flags)
+            .map(|word| (*word).to_owned())
+            .collect();
+        words.extend(self.arguments.written(&["--no-build", "--quiet-pull"]));
+        if self.arguments.values(&["--pull"]).last() == Some("never") {
+            words.push("--pull=never".to_owned());
+        }
+        words.extend(self.selection(services));
+        words
+    }
+
+    fn run(&self, words: &[impl AsRef<str>]) -> Result<()> {
+        let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
+        match self.compose.prepare(&words)? {
+            Some(code) => Err(ComposeFailed(code).into()),
+            None => Ok(()),
+        }
+    }
+
+    /// Runs the user's command as a child. Returns the exit status if it fails.
+    pub(super) fn run_command(
+        &self,
+        prepared: &Prepared<'_>,
+        words: &[OsString],
+    ) -> Result<Option<ExitCode>> {
+        let failure = self.compose.run(&prepared.remaining(words))?;
+        if failure.is_none() && self.awaits_replicas() {
+            prepared.replicas.await_all(self.timeout)?;
+        }
+        Ok(failure)
+    }
+
+    /// Ends with the user's command.
+    pub(super) fn finish(&self, prepared: &Prepared<'_>, words: &[OsString]) -> Result<ExitCode> {
+        if self.awaits_replicas() {
+            return Ok(self
+                .run_command(prepared, words)?
+                .unwrap_or(ExitCode::SUCCESS));
+        }
+        Err(self.compose.exec(&prepared.remaining(words)))
+    }
+
+    fn awaits_replicas(&self) -> bool {
+        is_awaited() && !self.arguments.is_dry_run() && !self.arguments.has(&["--no-start"])
+    }
+}
+
+impl Prepared<'_> {
+    /// Compares the containers at the end with those before an earlier step of the command.
+    pub(super) fn continue_from(&mut self, earlier: Self) {
+        self.replicas = earlier.replicas;
+    }
+
+    /// Removes the jobs from a command, and switches its spent flags off. Of two values, Compose
+    /// takes the later one.
+    fn remaining(&self, words: &[OsString]) -> Vec<OsString> {
+        let given = Arguments::read(words);
+        let spent = self.spent.iter().filter(|flag| given.has(&[flag]));
+        // A job stays if a flag such as `--exit-code-from` names it too.
+        let is_job = |word: &&OsString| {
+            self.jobs
+                .iter()
+                .any(|job| *word == job.as_str() && given.operands.contains(job))
+                && words.iter().filter(|other| other == word).count() == 1
+        };
+
+        let mut words: Vec<OsString> = words.iter().filter(|word| !is_job(word)).cloned().collect();
+        let end = words
+            .iter()
+            .position(|word| word == "--")
+            .unwrap_or(words.len());
+        let spent = spent.map(|flag| format!("{flag}=false").into());
+        let is_done = self.has_started.then(|| "--no-recreate".into());
+        words.splice(end..end, spent.chain(is_done));
+        words
+    }
+}
+
+fn ids<'r>(replicas: &[&'r Replica]) -> BTreeSet<&'r str> {
+    replicas.iter().map(|one| one.id.as_str()).collect()
+}
