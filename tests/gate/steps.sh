@@ -9,7 +9,10 @@ compiler_packages=(cc:gcc /usr/include/stdio.h:libc6-dev)
 kernel_packages=(nft:nftables ip:iproute2 ethtool:ethtool ping:iputils-ping sysctl:procps conntrack:conntrack iptables:iptables)
 host_packages=("${kernel_packages[@]}" curl:curl dig:dnsutils tcpdump:tcpdump nsenter:util-linux busybox-static)
 wireguard_packages=(wg-quick:wireguard-tools wireguard-go:wireguard-go)
-engine_packages=("${host_packages[@]}" "${wireguard_packages[@]}" mmdebstrap:mmdebstrap musl-gcc:musl-tools dnsmasq:dnsmasq-base ipset:ipset)
+engine_packages=(
+    "${host_packages[@]}" "${wireguard_packages[@]}" mmdebstrap:mmdebstrap musl-gcc:musl-tools dnsmasq:dnsmasq-base ipset:ipset
+    nginx:nginx-light haproxy:haproxy
+)
 server_packages=(sshd:openssh-server ssh:openssh-client sudo:sudo /lib/systemd/systemd:systemd dbus-daemon:dbus-daemon)
 lab_packages=(
     "${host_packages[@]}" "${server_packages[@]}" podman:podman runc:runc /usr/lib/cni/loopback:containernetworking-plugins

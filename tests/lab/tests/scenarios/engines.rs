@@ -18,6 +18,7 @@ mod podman;
 mod ports;
 pub(crate) mod projects;
 mod restarts;
+mod routine;
 mod story;
 mod swarm;
 mod tutorial;

@@ -17,6 +17,7 @@ mod enter;
 mod groups;
 mod idle;
 mod ingress;
+mod knock;
 mod link;
 mod load;
 mod manager;
@@ -72,6 +73,7 @@ const USAGE: &str = "usage:
   lab-tool web NAME PORT FILE                   HTTP, ends gracefully on SIGTERM; /ready answers 503 while FILE is there
   lab-tool surf ADDR:PORT N MILLIS              N visitors who keep their connections to `web` and N who don't, one request
                                                 every so often each, for ever; prints `asked N failed M` as it goes
+  lab-tool knock LABEL=HOST:PORT...             25 HTTP requests a second to each, never repeated; prints JSON after SIGTERM
   lab-tool runs ADDR:PORT LENGTH MILLIS         datagrams of that length, many a call (GSO); prints `sent N came M millis T`
   lab-tool take-runs PORT                       counts those of `runs`
   lab-tool flood ADDR:PORT init|join|cookie|data|junk|all FROM[/LEN] RATE MILLIS [--aside PORT]
@@ -128,6 +130,7 @@ fn run(words: &[&str]) -> Result<()> {
             reuse::reuse(proto, client.parse()?, n.parse()?, servers)
         }
         ["endure", stop, clients @ ..] => endure::endure(stop.as_ref(), clients),
+        ["knock", clients @ ..] => knock::knock(clients),
         ["linger", to] => linger(to.parse()?),
         ["join", group] => groups::join(group.parse()?),
         ["count-group", group] => groups::count_group(group.parse()?),

@@ -19,6 +19,8 @@ mod repairs;
 mod replicas;
 mod scopes;
 mod stories;
+mod updates;
+pub(crate) mod vips;
 
 use std::path::PathBuf;
 

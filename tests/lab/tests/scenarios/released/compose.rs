@@ -2,6 +2,7 @@
 
 use weft_lab::{Engine, Lab, Release};
 
+use crate::engines::projects::vips::{is_virtual, resolve};
 use crate::engines::projects::{Project, add_server_image, server_at};
 
 fn file(prefix: &str) -> String {
@@ -251,4 +252,47 @@ fn global_copies_and_spares_of_0_6_0_keep_their_roles_and_survive_going_back() {
             rows.matches("spare").count() == 1 && two.finds("web", "db") == "db-h1"
         });
     }
+}
+
+#[test]
+fn virtual_ip_of_a_project_is_inert_for_0_6_0_and_survives_going_back() {
+    let lab = Lab::new("older-vips");
+    let hosts = lab.two();
+    let [new, old] = &hosts;
+    old.install(Release::Sixth);
+    let engines = [new, old].map(|host| Engine::docker(host, &[]));
+    lab.cluster(&hosts);
+    add_server_image(&engines.each_ref());
+
+    let file = "services:
+      api: { image: server, command: api, deploy: { endpoint_mode: vip } }
+      web: { image: server, command: web }";
+    let [here, there] = [new, old].map(|host| Project::new(host, "shop", file));
+    let started = here.run("weft compose up -d");
+    assert!(
+        started.is_ok() && started.stderr.contains("too old"),
+        "{started}"
+    );
+    there.run("weft compose up -d web").ok();
+    let finds_api = |project: &Project, by_vip: bool| {
+        lab.wait("the name works", 20, || {
+            is_virtual(&resolve(project, "web", "api")) == by_vip
+                && project.finds("web", "api") == "api"
+        });
+    };
+    finds_api(&here, true);
+    finds_api(&there, false);
+
+    let vip = format!("{}:80", resolve(&here, "web", "api"));
+    let stranger = old.serve("stranger", &[]);
+    assert!(!stranger.tool(&["ask", "tcp", &vip, "--wait", "1"]).is_ok());
+
+    for release in [Release::Sixth, Release::Current] {
+        new.install(release);
+        new.weft(&["restart"]).ok();
+        here.run("weft compose up -d --force-recreate").ok();
+        finds_api(&here, release == Release::Current);
+        finds_api(&there, false);
+    }
+    assert_eq!(format!("{}:80", resolve(&here, "web", "api")), vip);
 }

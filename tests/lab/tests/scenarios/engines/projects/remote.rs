@@ -16,23 +16,32 @@ services:
   proxy: { <<: *one, depends_on: [web] }
 ";
 
-#[test]
-fn order_of_the_hosts_does_not_matter() {
-    let lab = Lab::new("compose-on");
+fn target(server: &Server) -> String {
+    format!("root@{}", server.host().v4())
+}
+
+/// Returns a laptop, and two servers in one cluster that have this file.
+fn cluster(name: &str, file: &str) -> (Lab, Laptop, [Server; 2]) {
+    let lab = Lab::new(name);
     let subnet = lab.subnet("a");
     let laptop = Laptop::boot(&lab.host("laptop", &subnet));
     let servers = ["h1", "h2"].map(|name| {
         let server = Server::with_docker(&lab.host(name, &subnet));
         laptop.may_enter(&server, "root");
         server.has_image("app", name, 80);
-        server.write("/srv/shop/compose.yaml", FILE);
+        server.write("/srv/shop/compose.yaml", file);
         server
     });
-    let [h1, h2] = servers
-        .each_ref()
-        .map(|server| format!("root@{}", server.host().v4()));
+    let [h1, h2] = servers.each_ref().map(target);
+    laptop.weft(&["up", "--on", &format!("{h2},{h1}")]).ok();
+    (lab, laptop, servers)
+}
+
+#[test]
+fn order_of_the_hosts_does_not_matter() {
+    let (_lab, laptop, servers) = cluster("compose-on", FILE);
+    let [h1, h2] = servers.each_ref().map(target);
     let orders = [format!("{h2},{h1}"), format!("{h1},{h2}")];
-    laptop.weft(&["up", "--on", &orders[0]]).ok();
 
     let compose = |hosts: &str, words: &[&str]| {
         let first = ["--on", hosts, "compose", "-f", "/srv/shop/compose.yaml"];
@@ -44,5 +53,42 @@ fn order_of_the_hosts_does_not_matter() {
         let layout = servers.each_ref().map(|server| server.sh(list).ok());
         assert_eq!(layout, ["api db proxy", "cache web"]);
         compose(hosts, &["stop"]);
+    }
+}
+
+#[test]
+fn broken_update_never_reaches_the_second_host() {
+    let file = "services: { web: { image: app, restart: always, stop_signal: SIGKILL, ports: ['8080:80'],
+        entrypoint: [sh, -c, 'sleep 1; ${BEFORE:-:}; exec lab-tool serve'], deploy: { mode: global } } }";
+    let (lab, laptop, servers) = cluster("compose-on-broken", file);
+    let hosts = servers.each_ref().map(target).join(",");
+    let up = [
+        "--on",
+        &hosts,
+        "compose",
+        "-f",
+        "/srv/shop/compose.yaml",
+        "up",
+        "-d",
+    ];
+    laptop.weft(&up).ok();
+    for server in &servers {
+        lab.wait("it serves", 30, || {
+            server
+                .sh("docker exec shop-web-1 curl -s localhost")
+                .is_ok()
+        });
+        server.write("/srv/shop/.env", "BEFORE='echo no database; exit 3'");
+    }
+
+    let id = || servers[1].sh("docker ps -q").ok();
+    let before = id();
+    for _ in 0..2 {
+        let out = laptop.weft(&up);
+        assert!(
+            !out.is_ok() && out.to_string().contains("no database"),
+            "{out}"
+        );
+        assert_eq!(id(), before);
     }
 }

@@ -1,0 +1,275 @@
+//! `deploy.update_config.order: start-first`, and the drain before Compose ends a container.
+
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use weft_lab::Spawned;
+
+use super::homes::{on_both, says};
+use super::{Engines, Project, server_at, two_hosts};
+use crate::retry::Tally;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The only replica runs `$BEFORE`, and then answers with its version.
+fn file(settings: &str) -> String {
+    format!(
+        "services:
+          web:
+            image: server
+            entrypoint: [sh, -c, '${{BEFORE:-:}}; exec serve ${{VERSION:-v1}}']
+            ports: ['8080:80']
+            deploy: {{ update_config: {{ order: start-first }} }}
+            {settings}"
+    )
+}
+
+fn start(engines: &Engines, settings: &str) -> Project {
+    let project = Project::new(&engines.scene.h1, "shop", &file(settings));
+    project.run("weft compose up -d").ok();
+    is_served_by(engines, "v1");
+    project
+}
+
+fn is_served_by(engines: &Engines, version: &str) {
+    let scene = &engines.scene;
+    scene.lab.wait(version, 30, || {
+        server_at(&scene.outside, &scene.h2.v4().to_string(), 8080) == version
+    });
+}
+
+/// Runs clients at the published port of both hosts during `action`. No request may fail.
+fn unnoticed(engines: &Engines, action: impl FnOnce()) {
+    let scene = &engines.scene;
+    let [h1, h2] = [&scene.h1, &scene.h2].map(|host| format!("{}={}:8080", host.name(), host.v4()));
+    let mut clients = scene.outside.spawn_tool("knock", &["knock", &h1, &h2]);
+    clients.wait_for("ready", PATIENCE);
+    action();
+
+    let tallies = Tally::of(clients);
+    assert_eq!(tallies.len(), 2);
+    for tally in tallies {
+        println!("{tally:?}");
+        let is_served = tally.refused.is_empty() && tally.broken.is_empty();
+        assert!(is_served && tally.requests > 0, "{tally:?}");
+    }
+}
+
+fn spawn(project: &Project, line: &str) -> Spawned {
+    let shell = project.shell(line);
+    project
+        .host
+        .spawn("compose", &shell.each_ref().map(String::as_str))
+}
+
+#[test]
+fn single_replica_is_replaced_only_by_one_that_serves() {
+    let engines = two_hosts("updates-first");
+    let project = start(&engines, "");
+
+    unnoticed(&engines, || {
+        project
+            .run("BEFORE='sleep 2' VERSION=v2 weft compose up -d")
+            .ok();
+        assert_eq!(project.services(), "web");
+        is_served_by(&engines, "v2");
+
+        let broken = project.run("BEFORE='echo no database; exit 3' weft compose up -d");
+        let why = broken.fails_with(1);
+        assert!(
+            why.contains("no database") && why.contains("status 3"),
+            "{why}"
+        );
+        let mute = "BEFORE='sleep 600' weft compose --dependency-timeout 3s up -d";
+        let why = project.run(mute).fails_with(1);
+        assert!(why.contains("does not listen on port 80"), "{why}");
+        assert_eq!(project.services(), "web");
+        is_served_by(&engines, "v2");
+    });
+
+    let ids = || project.run("docker ps -q").ok();
+    let before = ids();
+    project
+        .run("BEFORE='sleep 2' VERSION=v2 weft compose up -d")
+        .ok();
+    assert_eq!(ids(), before);
+    unnoticed(&engines, || {
+        project.run("weft compose up -d --force-recreate").ok();
+    });
+    assert_eq!(project.services(), "web");
+}
+
+#[test]
+fn same_command_completes_an_interrupted_update() {
+    let engines = two_hosts("updates-again");
+    let project = start(&engines, "");
+
+    for (version, signal) in [("v2", Signal::SIGINT), ("v3", Signal::SIGKILL)] {
+        let line = format!("BEFORE='sleep 4' VERSION={version} exec weft compose up -d");
+        unnoticed(&engines, || {
+            let mut command = spawn(&project, &line);
+            engines.scene.lab.wait("the new one has started", 60, || {
+                command.stderr().contains("weft: waiting")
+            });
+            command.signal(signal);
+            command.wait(PATIENCE);
+            assert_eq!(project.services(), "web web");
+
+            project.run(&line).ok();
+            assert_eq!(project.services(), "web");
+        });
+        is_served_by(&engines, version);
+    }
+}
+
+#[test]
+fn two_containers_share_a_directory_only_with_the_label() {
+    let engines = two_hosts("updates-mount");
+    let mount = "volumes: ['./data:/data']";
+    let project = start(&engines, mount);
+    says(
+        project.run("VERSION=v2 weft compose up -d"),
+        "weft.share-mounts",
+    );
+    assert_eq!(
+        project.run("docker ps --format '{{.Names}}'").ok(),
+        "shop-web-1"
+    );
+    is_served_by(&engines, "v2");
+
+    let settings = format!("{mount}\n            labels: {{ weft.share-mounts: 'true' }}");
+    let project = Project::new(&engines.scene.h1, "shop", &file(&settings));
+    unnoticed(&engines, || {
+        project
+            .run("BEFORE='sleep 1' VERSION=v3 weft compose up -d")
+            .ok();
+    });
+    is_served_by(&engines, "v3");
+    assert_eq!(
+        project.host.status()["warnings"]
+            .to_string()
+            .matches("share-mounts")
+            .count(),
+        0
+    );
+}
+
+#[test]
+fn commands_wait_for_connections_only_if_another_replica_remains() {
+    let engines = two_hosts("updates-drain");
+    let scene = &engines.scene;
+    let file = "services: { web: { image: server, command: '${HOST}', ports: ['8080:80'],
+        stop_grace_period: 10m, deploy: { mode: global } } }";
+    let [one, two] = &on_both(&engines, "shop", file);
+    let port = format!("{}:8080", scene.h2.v4());
+    let connect = |host: &str| {
+        let mut found = None;
+        scene.lab.wait(host, 30, || {
+            let mut connection = scene.outside.spawn_tool("hold", &["hold", &port]);
+            scene.lab.wait("an answer", 30, || {
+                !connection.stdout().is_empty() || connection.ended().is_some()
+            });
+            found = Some(connection).filter(|one| one.stdout().contains(host));
+            found.is_some()
+        });
+        found.unwrap()
+    };
+
+    two.run("weft compose up -d").ok();
+    for verb in ["stop", "restart", "down"] {
+        one.run("weft compose up -d").ok();
+        drop(connect(" h2@"));
+        let mut connection = connect(" h1@");
+        let mut command = spawn(one, &format!("weft compose {verb}"));
+        // Longer than the wait for cached names.
+        connection.wait_for("ok 80 ", PATIENCE);
+        assert_eq!(command.ended(), None, "{}", command.stderr());
+        drop(connection);
+        assert_eq!(command.wait(PATIENCE), 0, "{}", command.stderr());
+    }
+
+    one.run("weft compose up -d").ok();
+    let _idle = [connect(" h1@"), connect(" h2@")];
+    says(one.run("weft compose stop -t 1"), "draining shop-web-1");
+    let last = two.run("weft compose stop");
+    assert!(last.is_ok() && !last.stderr.contains("draining"), "{last}");
+}
+
+#[test]
+fn port_of_the_updated_host_leads_to_the_other_replica() {
+    let engines = two_hosts("updates-own");
+    let file = "services: { web: { image: server, ports: ['8080:80'], deploy: { mode: global },
+        entrypoint: [sh, -c, 'sleep 2; exec serve v1'] } }";
+    let both = on_both(&engines, "shop", file);
+    for part in &both {
+        part.run("weft compose up -d").ok();
+        wait_until_it_listens(&engines, part);
+    }
+
+    unnoticed(&engines, || {
+        for part in both.iter().cycle().take(4) {
+            part.run("weft compose up -d --force-recreate").ok();
+            wait_until_it_listens(&engines, part);
+        }
+    });
+}
+
+fn wait_until_it_listens(engines: &Engines, part: &Project) {
+    engines.scene.lab.wait("all hosts use it", 30, || {
+        let hosts = [&engines.scene.h1, &engines.scene.h2];
+        part.finds("web", "localhost") == "v1"
+            && hosts.iter().all(|host| {
+                !host
+                    .weft(&["compose", "-p", "shop", "ps"])
+                    .ok()
+                    .contains("starting")
+            })
+    });
+}
+
+#[test]
+fn jobs_run_once_and_dependents_follow_only_a_good_update() {
+    let engines = two_hosts("updates-others");
+    let others = "depends_on: { migrate: { condition: service_completed_successfully } }
+          migrate: { image: server, entrypoint: [sh, -c, 'echo ran'] }
+          proxy: { image: server, command: proxy, depends_on: { web: { condition: service_started, restart: true } } }
+          other: { image: server, command: '${VERSION:-v1}' }
+          front: { image: server, command: front, depends_on: [web] }";
+    let project = start(&engines, others);
+    let runs = || {
+        project
+            .run("docker compose logs migrate")
+            .ok()
+            .lines()
+            .count()
+    };
+    let since = |service: &str| {
+        let inspect = format!("docker inspect -f '{{{{.State.StartedAt}}}}' shop-{service}-1");
+        project.run(&inspect).ok()
+    };
+    let before = ["proxy", "other"].map(since);
+    let front = since("front");
+
+    project
+        .run("BEFORE='exit 1' VERSION=v2 weft compose up -d")
+        .fails_with(1);
+    assert_eq!((["proxy", "other"].map(since), runs()), (before.clone(), 2));
+
+    unnoticed(&engines, || {
+        let line = "BEFORE='sleep 1' VERSION=v2 weft compose up -d migrate web proxy other front";
+        let update = project.run(line);
+        assert!(
+            update.is_ok() && !update.stderr.contains("no effect"),
+            "{update}"
+        );
+    });
+    assert_eq!(runs(), 3);
+    assert_ne!(since("proxy"), before[0]);
+    project
+        .run("BEFORE='sleep 1' VERSION=v2 weft compose up -d")
+        .ok();
+    assert_eq!(since("front"), front);
+    engines.scene.lab.wait("all are up to date", 30, || {
+        ["web", "other"].map(|name| project.finds("proxy", name)) == ["v2", "v2"]
+    });
+}
