@@ -7,21 +7,33 @@
 mod pair;
 
 use std::collections::BTreeMap;
-use std::net::UdpSocket;
+use std::net::{SocketAddr, UdpSocket};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use pair::{Pair, Under, pauses};
 
+const FLOOD: [u8; 1000] = [7; 1000];
+
 /// Sends the `n`th datagram in both directions.
 fn ask(from: &UdpSocket, to: &UdpSocket, n: u32) {
-    let mut buffer = [0; 2048];
     from.send_to(&n.to_be_bytes(), to.local_addr().unwrap())
         .unwrap();
-    let (len, asker) = to.recv_from(&mut buffer).unwrap();
-    to.send_to(&buffer[..len], asker).unwrap();
-    assert_eq!(from.recv(&mut buffer).unwrap(), 4);
-    assert_eq!(buffer[..4], n.to_be_bytes());
+    let asker = receive(to, n);
+    to.send_to(&n.to_be_bytes(), asker).unwrap();
+    receive(from, n);
+}
+
+/// Returns the sender of the `n`th datagram. On a busy machine, the rest of a flood can precede it.
+fn receive(socket: &UdpSocket, n: u32) -> SocketAddr {
+    let mut buffer = [0; 2048];
+    loop {
+        let (len, sender) = socket.recv_from(&mut buffer).unwrap();
+        if buffer[..len] != FLOOD {
+            assert_eq!(buffer[..len], n.to_be_bytes());
+            return sender;
+        }
+    }
 }
 
 /// Sends datagrams in both directions until receivers are awake, and no thread has priority.
@@ -33,8 +45,8 @@ fn flood_until_they_help(from: &UdpSocket, to: &UdpSocket, before: &BTreeMap<Str
         assert!(Instant::now() < end, "no other thread helps the sender");
         for _ in 0..1000 {
             // Loss is expected.
-            let _ = from.send_to(&[7; 1000], to.local_addr().unwrap());
-            let _ = to.send_to(&[7; 1000], from.local_addr().unwrap());
+            let _ = from.send_to(&FLOOD, to.local_addr().unwrap());
+            let _ = to.send_to(&FLOOD, from.local_addr().unwrap());
         }
         let now = pauses("weft-receive");
         paused = now.iter().map(|(task, n)| n - before[task]).max().unwrap();
