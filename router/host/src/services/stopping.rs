@@ -1,4 +1,4 @@
-//! Tells the cluster which of this host's containers are [about to stop](crate::containers::stops).
+//! Tells the cluster which of this host's containers are about to stop (`containers/stops.rs`).
 
 use std::time::{Duration, Instant};
 

@@ -200,14 +200,19 @@ fn additional_services_and_backends_leave_other_rules_alone() {
         let mut rules = [Rules::default(), Rules::default()];
         lab.view.endpoints = vec![container(&lab.view, 10)];
         lab.view.services = vec![service(9).into()];
-        let before = reconcile(lab, &mut rules);
+        let single = reconcile(lab, &mut rules);
+        // The first service with two backends adds the rules that catch refusals.
         lab.view.endpoints.push(container(&lab.view, 11));
+        let before = reconcile(lab, &mut rules);
+        lab.view.endpoints.push(container(&lab.view, 12));
         lab.view.services.push(service(10).into());
         let after = reconcile(lab, &mut rules);
         assert_eq!(before[1], after[1], "nothing of it concerns the host");
         let [old, new] = [&before, &after].map(|listed| rules_of(&listed[0], |_| true));
         assert!(old.len() > 40, "{old:?}");
         assert_eq!(old, new);
+        let first = rules_of(&single[0], |_| true);
+        assert!(first.iter().all(|rule| old.contains(rule)), "{first:?}");
     });
 }
 

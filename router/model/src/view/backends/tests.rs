@@ -156,7 +156,11 @@ fn a_refusal_is_final_once_no_other_backend_may_accept() {
 
 #[test]
 fn a_name_leaves_out_unhealthy_replicas_except_for_their_peers() {
-    let mut view = view(["", "starting"]);
+    let starting = view(["", "starting"]);
+    let replicas = starting.replicas_by_name(starting.endpoints.iter().collect(), |_| false);
+    assert_eq!(replicas, [&starting.endpoints[0]]);
+
+    let mut view = view(["", ""]);
     let label = (ENGINE_HEALTH_LABEL.to_owned(), "failing".to_owned());
     view.endpoints[0].labels.extend([label]);
     let resolved = |is_peer| {
