@@ -21,9 +21,10 @@ pub(super) struct PublishedPathState {
 impl PublishedPathState {
     pub(super) fn new(weft_netns: Arc<WeftNetns>) -> Self {
         Self {
+            // Inherited programs would take replies on the slow path for those of earlier connections.
+            is_active: PublishedPath::is_inherited(&weft_netns),
             weft_netns,
             path: PublishedPath::default(),
-            is_active: false,
             problem: None,
         }
     }

@@ -82,6 +82,12 @@ struct Program {
 }
 
 impl PublishedPath {
+    /// Whether the programs of an earlier process are still at work.
+    pub fn is_inherited(weft_netns: &WeftNetns) -> bool {
+        let find = || flows_at(nix::net::if_::if_nametoindex(HOST_VETH_FAR).ok()?).ok()?;
+        weft_netns.run(find).is_ok_and(|flows| flows.is_some())
+    }
+
     /// Updates the programs. `devices` are all existing ones with their indices. Returns whether
     /// the host's rules may forward directly to containers.
     ///
