@@ -39,7 +39,7 @@ fn look_up(client: &Container, name: &str) -> Vec<String> {
 /// A web server whose `/ready` on port 8008 answers 503 while the returned file exists.
 fn checked(host: &Host, name: &str, flags: &[&str]) -> (Container, PathBuf) {
     let sick = host.dir().join(format!("{name}-is-sick"));
-    let script = r#""$0" web "$1" 8008 "$2" >/dev/null & exec "$0" serve --name "$1""#;
+    let script = r#"setpriv --pdeathsig KILL "$0" web "$1" 8008 "$2" >/dev/null & exec "$0" serve --name "$1""#;
     let tool = Host::binary("lab-tool");
     let command = ["sh", "-c", script, &tool, name, sick.to_str().unwrap()];
     let flags = [&["--name", "web"], flags].concat();
