@@ -146,7 +146,9 @@ impl PublishedPath {
 
 impl Installed {
     fn load(host_veth: u32, plan: AddressPlan, ipv6: bool) -> io::Result<Self> {
-        let flows = match flows_at(host_veth)? {
+        let inherited = flows_at(host_veth)?;
+        let reached = inherited.is_none().then(BTreeSet::new);
+        let flows = match inherited {
             Some(flows) => flows,
             None => new_flows(FLOWS, LINES)?,
         };
@@ -169,7 +171,7 @@ impl Installed {
             flows,
             targets,
             known: BTreeMap::new(),
-            reached: None,
+            reached,
             host_veth,
             plan,
             ipv6,
@@ -389,6 +391,7 @@ mod tests {
         let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &cluster).unwrap();
         let mut installed = Installed::load(HOST_VETH, plan, true).unwrap();
         // An earlier process may have left connections.
+        installed.reached = None;
         assert_eq!(known_after(&mut installed, &["wv1"]), [false, true]);
         assert!(!known_after(&mut installed, &["wv1", "wv2"])[1]);
         assert_eq!(installed.known.len(), 0);
