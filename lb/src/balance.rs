@@ -26,7 +26,7 @@ pub struct Balance {
     pub affinity_secs: Option<u32>,
     /// Backends that get no new connections now, but can get them at any moment.
     pub standby: BTreeSet<Ipv4Addr>,
-    /// Those of `standby` that keep their UDP flows.
+    /// Backends on standby that keep their UDP flows.
     pub finishing: BTreeSet<Ipv4Addr>,
     /// A refused TCP connection gets another backend.
     pub can_retry: bool,

@@ -25,9 +25,9 @@ pub(crate) const ALL_PORTS: u16 = 0;
 pub struct RetryPlan {
     /// Chosen backends that have an alternative.
     pub retried: BTreeSet<BackendAddr>,
-    /// Backends whose refusals the rules catch: these, and those of recent plans.
+    /// Backends whose refusals the rules catch: the retried ones of this and of recent plans.
     pub watched: BTreeSet<BackendAddr>,
-    /// Those of them whose refusals reach the client, because no other backend is left.
+    /// Watched backends whose refusals reach the client, because no other backend is left.
     pub last: BTreeSet<BackendAddr>,
 }
 

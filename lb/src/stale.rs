@@ -377,7 +377,8 @@ mod tests {
     fn only_an_unanswered_syn_moves_when_its_backend_leaves_the_service() {
         let mut left = view();
         left.endpoints[0].names.clear();
-        let (plan, destinations) = (planned(&left), Destinations::of(&left));
+        let plan = planned(&left);
+        let destinations = Destinations::of(&left);
         let moves = [TcpPhase::Unanswered, TcpPhase::Established].map(|phase| {
             let mut flow = flow(Proto::Tcp, "10.47.0.2:53", "10.32.0.7:1053");
             flow.phase = Some(phase);

@@ -303,7 +303,8 @@ fn unserved(plan: &LbPlan, table: &mut Table) {
 /// [`TWIN_PORTS`] themselves keep their port if it is free, and get another one from that range if
 /// not.
 fn twins(plan: &LbPlan, family: Family) -> Vec<String> {
-    let (ip, range) = (family.ip, range(plan, family));
+    let ip = family.ip;
+    let range = range(plan, family);
     let first = TWIN_PORTS.start();
     let last = TWIN_PORTS.end();
     let replace = format!("snat {ip} to {ip} saddr:{first}-{last}");

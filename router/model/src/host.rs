@@ -129,7 +129,7 @@ impl Publishing {
 /// A TCP port of a backend.
 pub type BackendAddr = std::net::SocketAddrV4;
 
-/// What a host remembers for a few seconds, to send refused connections to other backends.
+/// State that a host keeps for a few seconds, to send refused connections to other backends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Retries {
     /// Backends that have just refused a connection.

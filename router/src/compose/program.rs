@@ -270,18 +270,9 @@ impl Compose {
     /// Only a dry run agrees with Compose on that: `config --hash` differs from the containers'
     /// hashes for some files, and knows neither images nor dependents.
     pub(super) fn ending_containers(&self, selection: &[String]) -> Result<BTreeSet<String>> {
-        let up = [
-            "--ansi=never",
-            "--progress=plain",
-            "--dry-run",
-            "up",
-            "--no-start",
-        ];
-        let up = [&up[..], &["--no-build", "--pull=never"]].concat();
-        let words: Vec<&str> = up
-            .into_iter()
-            .chain(selection.iter().map(String::as_str))
-            .collect();
+        let mut words = vec!["--ansi=never", "--progress=plain", "--dry-run"];
+        words.extend(["up", "--no-start", "--no-build", "--pull=never"]);
+        words.extend(selection.iter().map(String::as_str));
 
         let mut command = self.command(&words, Stdio::null())?;
         let output = command.output().context("can't run Compose")?;

@@ -68,7 +68,8 @@ pub(super) fn release(
 
     let project = &request.project;
     let state = project_state(client, project)?;
-    let (is_held, services) = (state.is_held, &state.services);
+    let is_held = state.is_held;
+    let services = &state.services;
     if is_held
         && services
             .iter()

@@ -352,7 +352,7 @@ impl<'a> Start<'a> {
             && !self.arguments.has(&["--no-start", "--no-deps"])
             && !self.arguments.is_dry_run();
         let mut last = plan.here.clone();
-        let mut earlier = Vec::new();
+        let mut earliest = None;
         if waits {
             let waiter = Waiter {
                 client: self.client,
@@ -369,7 +369,7 @@ impl<'a> Start<'a> {
                 {
                     return Ok(code);
                 }
-                earlier.push(prepared);
+                earliest.get_or_insert(prepared);
                 self.claimant().announce(&plan.lasting())?;
             }
 
@@ -383,7 +383,7 @@ impl<'a> Start<'a> {
         }
 
         let mut prepared = self.update().prepare(&last, &request.selected)?;
-        if let Some(first) = earlier.into_iter().next() {
+        if let Some(first) = earliest {
             prepared.continue_from(first);
         }
 

@@ -90,14 +90,9 @@ impl Driver {
 
             let endpoint = old.unwrap_or(endpoint);
             self.note_replica(&inspected.id, endpoint);
-            if view
-                .own_endpoints()
-                .any(|e| e.id == endpoint && !e.is_described())
-            {
-                let project = labels.get(PROJECT_LABEL).map(String::as_str);
-                let joins = joins_replicas(&view, &names, project);
-                self.announce_start(&view, endpoint, joins).await;
-            }
+            let project = labels.get(PROJECT_LABEL).map(String::as_str);
+            let joins = || joins_replicas(&view, &names, project);
+            self.announce_start(&view, endpoint, joins).await;
             let mut details = inspected.details(joined);
             details.sidecars = sidecars_of(&details, &self.private.summaries());
             let details = self.attacher.update_details(endpoint, details);

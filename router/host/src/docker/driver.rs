@@ -322,21 +322,16 @@ impl Driver {
         }
 
         // A replica must not take the ports from the others before it listens.
-        if view
-            .own_endpoints()
-            .any(|e| e.id == id && !e.is_described())
-        {
-            let is_replica = |candidate: &Candidate| {
-                let project = candidate.labels.get(PROJECT_LABEL).map(String::as_str);
-                joins_replicas(&view, &candidate.names, project)
-            };
-            // Docker lists no containers while it is starting itself.
-            let joins = match candidates.is_empty() {
-                true => has_neighbour_with(&view, id, &ports),
-                false => candidates.iter().all(is_replica),
-            };
-            self.announce_start(&view, id, joins).await;
-        }
+        let is_replica = |candidate: &Candidate| {
+            let project = candidate.labels.get(PROJECT_LABEL).map(String::as_str);
+            joins_replicas(&view, &candidate.names, project)
+        };
+        // Docker lists no containers while it is starting itself.
+        let joins = || match candidates.is_empty() {
+            true => has_neighbour_with(&view, id, &ports),
+            false => candidates.iter().all(is_replica),
+        };
+        self.announce_start(&view, id, joins).await;
 
         // A spare copy must not get the ports while its endpoint has no names yet.
         let tag = candidates

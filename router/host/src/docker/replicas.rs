@@ -38,11 +38,10 @@ impl Driver {
             Some(Signal::SIGKILL as i32),
             signal_number(&summary.stop_signal),
         ];
-        let Some(view) = self
-            .core
-            .view()
-            .filter(|_| signal.is_some() && stopping.contains(&signal))
-        else {
+        if signal.is_none() || !stopping.contains(&signal) {
+            return;
+        }
+        let Some(view) = self.core.view() else {
             return;
         };
 
@@ -68,13 +67,24 @@ impl Driver {
 
     /// Stores whether a starting container joins replicas that serve, before its record gets ports
     /// or names. It then gets no connections until it listens.
-    pub(super) async fn announce_start(&self, view: &View, id: EndpointId, joins_replicas: bool) {
-        let listeners = match joins_replicas {
+    pub(super) async fn announce_start(
+        &self,
+        view: &View,
+        id: EndpointId,
+        joins_replicas: impl FnOnce() -> bool,
+    ) {
+        let Some(endpoint) = view
+            .own_endpoints()
+            .find(|e| e.id == id && !e.is_described())
+        else {
+            return;
+        };
+
+        let listeners = match joins_replicas() {
             true => Listeners::Starting,
             false => Listeners::Open,
         };
-        let is_outdated = |e: &Endpoint| e.id == id && e.health().listeners != listeners;
-        if view.own_endpoints().any(is_outdated)
+        if endpoint.health().listeners != listeners
             && let Err(error) = self
                 .core
                 .command(Command::SetListeners { id, listeners })

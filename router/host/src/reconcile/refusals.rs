@@ -184,7 +184,8 @@ mod tests {
     use super::*;
 
     fn view(id: u8, health: &str) -> View {
-        let (cluster, node) = (ClusterId([1; 16]), NodeId([1; 32]));
+        let cluster = ClusterId([1; 16]);
+        let node = NodeId([1; 32]);
         let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &cluster).unwrap();
         let mut view = View::empty(node, cluster, plan);
         view.abilities.insert(node, Abilities::OURS);

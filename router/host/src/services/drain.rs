@@ -311,9 +311,11 @@ impl Services {
         }
 
         let served = self.namespaces(chosen);
-        let (containers, forwarded) = (chosen.served.clone(), chosen.forwarded.clone());
-        let (weft_netns, entered) = (self.weft_netns.clone(), self.entered.clone());
-        let whole_host = self.core.view().filter(|_| chosen.is_own_host);
+        let containers = chosen.served.clone();
+        let forwarded = chosen.forwarded.clone();
+        let weft_netns = self.weft_netns.clone();
+        let entered = self.entered.clone();
+        let whole_host = chosen.is_own_host.then(|| self.core.view()).flatten();
         let count = move || {
             let in_containers = served
                 .iter()

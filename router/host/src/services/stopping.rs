@@ -42,7 +42,8 @@ pub async fn watch(services: Services) {
         // All requests are sent before the first answer, so that they share a write to the disk.
         let mut answers = Vec::new();
         for endpoint in view.iter().flat_map(|view| view.own_endpoints()) {
-            let (id, is_stopping) = (endpoint.id, marked.contains(&endpoint.id));
+            let id = endpoint.id;
+            let is_stopping = marked.contains(&endpoint.id);
             if is_stopping != endpoint.health().stopping.is_some() {
                 answers.push((id, core.ask(Command::SetStopping { id, is_stopping })));
             }

@@ -15,7 +15,7 @@ use crate::{EndpointId, NodeId, Proto};
 /// refusal. Each costs the client one repetition of its SYN.
 const MAX_RETRIES: usize = 2;
 
-/// The reasons against a replica, the gravest first. Those with the least get new connections.
+/// The reasons against a replica, the gravest first. The least value wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Objections {
     /// This host has just seen it refuse a connection.

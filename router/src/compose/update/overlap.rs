@@ -62,7 +62,7 @@ impl Overlap<'_> {
                 failures.push(failed.to_string());
             }
 
-            // Only what this command has created is taken back.
+            // Only containers that this command has created are removed.
             new.retain(|id| self.replicas.before.iter().all(|one| one.id != *id));
             removed.extend(new);
         }

@@ -1,4 +1,4 @@
-//! What happens to the clients that a backend already has when it drains or fails.
+//! The existing clients of a backend that drains or fails.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use weft_lab::{Container, Host, Lab, Spawned};
 
 use crate::labels::words;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn wait_for_backends(lab: &Lab, host: &Host, count: usize) {
     lab.wait(&format!("{count} backends"), 20, || {
@@ -24,7 +24,7 @@ fn start_weft(host: &Host, line: &str) -> Spawned {
 /// Waits until `lab-tool hold` has got this many further answers.
 fn lasts(connection: &mut Spawned, answers: usize) {
     let count = connection.stdout().lines().count();
-    connection.wait_for(&format!("ok {} ", count + answers), PATIENCE);
+    connection.wait_for(&format!("ok {} ", count + answers), TIMEOUT);
 }
 
 fn look_up(client: &Container, name: &str) -> Vec<String> {
@@ -78,7 +78,8 @@ fn names_leave_out_a_replica_that_fails_its_check() {
 fn stop_waits_for_clients_that_came_by_name() {
     let lab = Lab::new("handover-stop");
     let [h1, h2] = lab.pair();
-    let (a, b) = (h1.serve("a", &["web"]), h2.serve("b", &["web"]));
+    let a = h1.serve("a", &["web"]);
+    let b = h2.serve("b", &["web"]);
     let client = h2.serve("client", &[]);
     lab.wait("both are found", 20, || look_up(&client, "web").len() == 2);
 
@@ -91,7 +92,7 @@ fn stop_waits_for_clients_that_came_by_name() {
     assert_eq!(stop.ended(), None, "{}", stop.stderr());
 
     drop(connection);
-    assert_eq!(stop.wait(PATIENCE), 0, "{}", stop.stderr());
+    assert_eq!(stop.wait(TIMEOUT), 0, "{}", stop.stderr());
 }
 
 #[test]
@@ -115,7 +116,7 @@ fn node_drain_waits_for_connections_that_only_pass_through() {
     let mut late = outside.spawn_tool("late", &["hold", &port]);
     lasts(&mut late, 1);
     drop(early);
-    assert_eq!(drain.wait(PATIENCE), 0, "{}", drain.stderr());
+    assert_eq!(drain.wait(TIMEOUT), 0, "{}", drain.stderr());
     lasts(&mut late, 1);
 }
 
@@ -144,7 +145,7 @@ fn udp_flow_stays_until_the_drain_ends() {
     assert_eq!(drain.ended(), None, "{}", drain.stderr());
 
     lab.wait("the flow moves", 30, || server().starts_with("b "));
-    assert_eq!(drain.wait(PATIENCE), 0, "{}", drain.stderr());
+    assert_eq!(drain.wait(TIMEOUT), 0, "{}", drain.stderr());
     drop(a);
 }
 
@@ -177,7 +178,7 @@ fn connections_leave_a_former_leader_only_with_when_unready_refuse() {
     lasts(&mut pooled, 10);
 
     std::fs::remove_file(b_sick).unwrap();
-    assert_eq!(pooled.wait(PATIENCE), 1);
+    assert_eq!(pooled.wait(TIMEOUT), 1);
     assert!(pooled.stderr().contains("reset"), "{}", pooled.stderr());
     lasts(&mut plain, 10);
 }

@@ -9,7 +9,7 @@ use weft_lab::{Container, Host, Lab, Spawned};
 
 use crate::labels::words;
 
-/// What one client of `lab-tool knock` has seen.
+/// The results of one client of `lab-tool knock`.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Tally {
     pub(crate) label: String,
@@ -82,7 +82,8 @@ fn all_are_ready(lab: &Lab, host: &Host) {
 fn backend_that_does_not_listen_gets_no_connections() {
     let lab = Lab::new("retry-idle");
     let [h1, h2] = lab.pair();
-    let (a, b) = (idle(&h1, "a"), idle(&h2, "b"));
+    let a = idle(&h1, "a");
+    let b = idle(&h2, "b");
     let _a = listen(&h1, &a);
     let client = h1.serve("client", &[]);
     let [vip, _] = create(&h1, "--port 80");
@@ -152,7 +153,8 @@ fn client_is_refused_if_no_backend_listens() {
     let lab = Lab::new("retry-none");
     let h1 = lab.host("h1", &lab.subnet("a"));
     h1.up(&[]);
-    let (a, b) = (idle(&h1, "a"), idle(&h1, "b"));
+    let a = idle(&h1, "a");
+    let b = idle(&h1, "b");
     let client = h1.serve("client", &[]);
     let [vip, _] = create(&h1, "--port 80");
     let is_refused = || {
@@ -210,8 +212,10 @@ fn refusal_concerns_one_port_and_keeps_affinity() {
 fn refused_connection_never_goes_to_an_unready_backend() {
     let lab = Lab::new("retry-refuse");
     let [h1, h2] = lab.pair();
-    let (leader, follower) = (idle(&h1, "leader"), idle(&h2, "follower"));
-    let (serving, _following) = (listen(&h1, &leader), listen(&h2, &follower));
+    let leader = idle(&h1, "leader");
+    let follower = idle(&h2, "follower");
+    let serving = listen(&h1, &leader);
+    let _following = listen(&h2, &follower);
     let _check = leader.spawn_tool(&h1, "check", &["serve", "--port", "8008"]);
     let client = h1.serve("client", &[]);
     let flags = "--port 80 --health tcp --health-port 8008 --health-interval 200ms";
@@ -235,11 +239,14 @@ fn repeated_connection_reaches_a_backend_that_knows_its_source_port() {
     outside
         .run(&["sysctl", "-w", "net.ipv4.tcp_max_tw_buckets=0"])
         .ok();
-    let (a, b) = (idle(h1, "a"), idle(h2, "b"));
+    let a = idle(h1, "a");
+    let b = idle(h2, "b");
     let _a = listen(h1, &a);
     let client = h1.serve("client", &[]);
     let [vip, _] = create(h1, "--port 80 --publish 8080:80");
-    let (tool, from, to) = (Host::binary("lab-tool"), outside.v4(), h1.v4());
+    let tool = Host::binary("lab-tool");
+    let from = outside.v4();
+    let to = h1.v4();
     let all_get_a = || {
         let ask = format!("{tool} ask tcp {to}:8080 --from {from}:$port");
         let script = format!("for port in $(seq 4001 4016); do {ask} & done; wait");

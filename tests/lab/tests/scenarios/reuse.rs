@@ -75,10 +75,8 @@ fn a_client_port_is_answered_by_the_next_container_with_the_same_address() {
     outside
         .run(&["sysctl", "-w", "net.ipv4.tcp_max_tw_buckets=0"])
         .ok();
-    let (from, to) = (
-        format!("{}:4000", outside.v4()),
-        format!("{}:8080", host.v4()),
-    );
+    let from = format!("{}:4000", outside.v4());
+    let to = format!("{}:8080", host.v4());
 
     for name in ["old", "new"] {
         let web = host.serve_with(name, &["--ip", "10.32.0.9", "-p", "8080:80"]);

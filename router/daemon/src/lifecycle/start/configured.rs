@@ -17,6 +17,7 @@ use weft_host::containers::attachments::Attachments;
 use weft_host::containers::names_inside::NamesInside;
 use weft_host::core_thread::{Core, Notice};
 use weft_host::docker::DockerState;
+use weft_host::docker_api::DockerApi;
 use weft_host::multicast::Multicast;
 use weft_host::name_server;
 use weft_host::packets::Packets;
@@ -194,7 +195,9 @@ impl Configured {
         underway: &mut Underway,
     ) -> Result<Running> {
         let config = context.config;
-        let (facts, network, view) = (self.facts, self.network, self.view);
+        let facts = self.facts;
+        let network = self.network;
+        let view = self.view;
 
         let socket = config.run_dir.join(SOCKET);
         let listener = api::listen(&socket, self.control)?;
@@ -206,6 +209,7 @@ impl Configured {
         let packets = Packets::new(network.carrier);
         let containers = Arc::new(Containers::new(self.attachments, self.docker.clone()));
         self.kernel.set_containers(&containers);
+        let docker_api = DockerApi::new(self.core.clone(), containers.clone(), &self.names_inside);
         let multicast = Multicast::new(
             self.core.clone(),
             self.kernel.clone(),
@@ -230,11 +234,7 @@ impl Configured {
             packets,
             disk: self.disk,
             entered: Arc::default(),
-            docker_api: Arc::new(weft_host::docker_api::DockerApi::new(
-                self.core.clone(),
-                containers.clone(),
-                &self.names_inside,
-            )),
+            docker_api: Arc::new(docker_api),
             containers,
             multicast: Arc::new(multicast),
             docker: self.docker,

@@ -30,8 +30,7 @@ pub(super) struct Chosen {
 }
 
 impl Chosen {
-    /// Selects containers. Those are not marked that neither a service nor a proxy may use, and that
-    /// have no replica.
+    /// Selects containers, and marks each one that has a service, a proxy or a replica.
     pub(super) fn of(view: &View, containers: Vec<Endpoint>) -> Self {
         let has_proxies = proxies::hosts(view).next().is_some();
         let is_used = |e: &&Endpoint| {

@@ -98,7 +98,7 @@ impl EnteredConnections {
         *self.0.lock() = None;
     }
 
-    /// Counts those that lead to other hosts, and are still open.
+    /// Counts the connections that go to other hosts, and are still open.
     pub(super) fn count(&self, netns: &WeftNetns, view: &View) -> usize {
         let Ok(flows) = netns.flows(Proto::Tcp) else {
             return 1;

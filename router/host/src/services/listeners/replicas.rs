@@ -15,7 +15,7 @@ use crate::system::listeners::{Acceptance, acceptance};
 pub(super) struct Watch {
     /// Single TCP ports that the services of several replicas lead to.
     ports: BTreeSet<u16>,
-    /// Those of them that the daemon forwards to loopback, after a PROXY protocol header.
+    /// Ports that the daemon forwards to loopback, after a PROXY protocol header.
     proxied: BTreeSet<u16>,
     /// Ports at which it has just refused a connection.
     refused: BTreeSet<u16>,

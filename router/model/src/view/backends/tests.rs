@@ -122,7 +122,8 @@ fn at_port(view: &View, service: &Service, port: BackendPort, refusing: &[u8]) -
 
 #[test]
 fn a_closed_port_concerns_only_that_port_of_a_host_that_reports() {
-    let (mut view, web) = (view(["closed=80", ""]), service(None));
+    let mut view = view(["closed=80", ""]);
+    let web = service(None);
     let chosen = |view: &View, port| at_port(view, &web, port, &[]).0;
     assert_eq!(chosen(&view, BackendPort::Tcp(80)), [2]);
     for port in [
@@ -141,7 +142,8 @@ fn a_closed_port_concerns_only_that_port_of_a_host_that_reports() {
 
 #[test]
 fn a_refusal_is_final_once_no_other_backend_may_accept() {
-    let (web, port) = (service(None), BackendPort::Tcp(80));
+    let web = service(None);
+    let port = BackendPort::Tcp(80);
     assert_eq!(
         at_port(&view(["", ""]), &web, port, &[]),
         (vec![1, 2], true)

@@ -83,7 +83,9 @@ fn summary(label: &str, mut results: Vec<(Outcome, Duration)>) -> Value {
     results.sort_by_key(|(_, time)| *time);
     let millis = |index: usize| results.get(index).map_or(0, |(_, time)| time.as_millis());
 
-    let (mut servers, mut refused, mut broken) = (BTreeSet::new(), Vec::new(), Vec::new());
+    let mut servers = BTreeSet::new();
+    let mut refused = Vec::new();
+    let mut broken = Vec::new();
     for (outcome, _) in &results {
         match outcome {
             Outcome::Served(server) => drop(servers.insert(server)),

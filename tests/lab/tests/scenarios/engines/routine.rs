@@ -4,7 +4,6 @@
 //! before the same replicas is the reference. `WEFT_LAB_ROUNDS` repeats the events, and
 //! `WEFT_LAB_EVENTS` selects those whose names it contains.
 
-use std::cell::Cell;
 use std::time::Duration;
 
 use weft_lab::{Host, Lab, Server, Spawned};
@@ -51,7 +50,7 @@ listen web
     server-template web 6 _80._tcp.all.front.weft.internal resolvers weft resolve-prefer ipv4 init-addr none
 ";
 
-/// What clients may notice of an event.
+/// The failures that an event may cause.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Promise {
     /// No request fails.
@@ -98,7 +97,7 @@ struct Shop {
     laptop: Laptop,
     servers: [Server; 3],
     vip: String,
-    version: Cell<u32>,
+    version: u32,
     lab: Lab,
 }
 
@@ -169,7 +168,7 @@ impl Shop {
             vip: row["vip"].as_str().unwrap().to_owned(),
             laptop,
             servers,
-            version: Cell::new(0),
+            version: 0,
             lab,
         };
         shop.wait_until_all_serve();
@@ -219,10 +218,8 @@ impl Shop {
             }
             Action::OnBothInTurn(command) => {
                 if command.starts_with("up") {
-                    let version = format!(
-                        "VERSION={}",
-                        self.version.replace(self.version.get() + 1) + 1
-                    );
+                    self.version += 1;
+                    let version = format!("VERSION={}", self.version);
                     self.servers
                         .iter()
                         .for_each(|one| one.write("/srv/shop/.env", &version));
@@ -247,7 +244,7 @@ impl Shop {
         }
     }
 
-    /// Returns what all clients see of an event.
+    /// Returns the results of all clients during an event.
     fn watch(&mut self, action: Action) -> Vec<Tally> {
         let mut ports = vec![("h1", 0, 8080), ("h3", 2, 8080), ("haproxy", 0, 8090)];
         if !matches!(action, Action::Reboot | Action::PowerCut) {

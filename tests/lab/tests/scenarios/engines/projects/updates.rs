@@ -9,7 +9,7 @@ use super::homes::{on_both, says};
 use super::{Engines, Project, server_at, two_hosts};
 use crate::retry::Tally;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The only replica runs `$BEFORE`, and then answers with its version.
 fn file(settings: &str) -> String {
@@ -43,7 +43,7 @@ fn unnoticed(engines: &Engines, action: impl FnOnce()) {
     let scene = &engines.scene;
     let [h1, h2] = [&scene.h1, &scene.h2].map(|host| format!("{}={}:8080", host.name(), host.v4()));
     let mut clients = scene.outside.spawn_tool("knock", &["knock", &h1, &h2]);
-    clients.wait_for("ready", PATIENCE);
+    clients.wait_for("ready", TIMEOUT);
     action();
 
     let tallies = Tally::of(clients);
@@ -105,14 +105,16 @@ fn same_command_completes_an_interrupted_update() {
     let project = start(&engines, "");
 
     for (version, signal) in [("v2", Signal::SIGINT), ("v3", Signal::SIGKILL)] {
-        let line = format!("BEFORE='sleep 4' VERSION={version} exec weft compose up -d");
+        // A background job of a script inherits that SIGINT has no effect.
+        let up = "env --default-signal=INT weft compose up -d";
+        let line = format!("BEFORE='sleep 4' VERSION={version} exec {up}");
         unnoticed(&engines, || {
             let mut command = spawn(&project, &line);
             engines.scene.lab.wait("the new one has started", 60, || {
                 command.stderr().contains("weft: waiting")
             });
             command.signal(signal);
-            command.wait(PATIENCE);
+            command.wait(TIMEOUT);
             assert_eq!(project.services(), "web web");
 
             project.run(&line).ok();
@@ -182,10 +184,10 @@ fn commands_wait_for_connections_only_if_another_replica_remains() {
         let mut connection = connect(" h1@");
         let mut command = spawn(one, &format!("weft compose {verb}"));
         // Longer than the wait for cached names.
-        connection.wait_for("ok 80 ", PATIENCE);
+        connection.wait_for("ok 80 ", TIMEOUT);
         assert_eq!(command.ended(), None, "{}", command.stderr());
         drop(connection);
-        assert_eq!(command.wait(PATIENCE), 0, "{}", command.stderr());
+        assert_eq!(command.wait(TIMEOUT), 0, "{}", command.stderr());
     }
 
     one.run("weft compose up -d").ok();

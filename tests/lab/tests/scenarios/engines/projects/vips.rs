@@ -32,7 +32,8 @@ pub(crate) fn is_virtual(address: &str) -> bool {
 #[test]
 fn address_survives_updates_and_stays_within_its_network() {
     let engines = two_hosts("vips");
-    let (lab, h1) = (&engines.scene.lab, &engines.scene.h1);
+    let lab = &engines.scene.lab;
+    let h1 = &engines.scene.h1;
     let [one, two] = &on_both(&engines, "shop", &file("endpoint_mode: vip"));
     one.run("weft compose up -d api").ok();
     two.run("weft compose up -d web stranger").ok();
@@ -80,7 +81,8 @@ fn address_survives_updates_and_stays_within_its_network() {
 #[test]
 fn internal_network_has_one_and_down_removes_it() {
     let engines = two_hosts("vips-internal");
-    let (lab, h1) = (&engines.scene.lab, &engines.scene.h1);
+    let lab = &engines.scene.lab;
+    let h1 = &engines.scene.h1;
     let project = Project::new(h1, "shop", &file("endpoint_mode: vip"));
     project.run("INTERNAL=true weft compose up -d").ok();
     lab.wait("the name is virtual", 20, || {
