@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::sync::Arc;
 
 use ipnet::Ipv4Net;
 use weft_model::Proto;
@@ -11,7 +10,8 @@ use weft_model::objects::{Endpoint, ForwardedPorts, NetworkView, Service};
 use weft_model::view::{BackendPort, View};
 
 use crate::frontend::Frontend;
-use crate::{maglev, shares};
+use crate::scheduler::{self, Pool, Schedule};
+use crate::shares;
 
 /// The backends of a [`Frontend`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,8 +20,7 @@ pub struct Balance {
     pub target: u16,
     /// Backends sorted by address, with their shares.
     pub shares: Vec<(Ipv4Addr, u16)>,
-    /// Their Maglev table, which maps slots to backends. Never empty.
-    pub table: Arc<[Ipv4Addr]>,
+    pub schedule: Schedule,
     /// How long a client returns to the same backend. `None` without session affinity.
     pub affinity_secs: Option<u32>,
     /// Backends that get no new connections now, but can get them at any moment.
@@ -115,13 +114,17 @@ impl Balancer<'_> {
         let with_same_table = known.filter(|known| {
             known.shares == shares && known.affinity_secs.is_some() == affinity_secs.is_some()
         });
-        let table = match with_same_table {
-            Some(known) => known.table.clone(),
-            None => maglev::table(&shares, identity(at, affinity_secs)).into(),
+        let schedule = match with_same_table {
+            Some(known) => known.schedule.clone(),
+            None => scheduler::hash::schedule(Pool {
+                at,
+                shares: &shares,
+                has_affinity: affinity_secs.is_some(),
+            }),
         };
         Some(Balance {
             target,
-            table,
+            schedule,
             affinity_secs,
             finishing: finishing.map(|e| e.ip).collect(),
             standby: standby.map(|e| e.ip).collect(),
@@ -140,18 +143,4 @@ impl Balancer<'_> {
         let clients = blocks.chain(self.local.host_ip.map(Ipv4Net::from));
         Some(Ipv4Net::aggregate(&clients.collect()))
     }
-}
-
-/// Returns a number that distinguishes the tables of different services. It is the same on every
-/// node. With session affinity, all ports of a service share it, so that a client gets the same
-/// backend at each.
-fn identity(at: Frontend, affinity_secs: Option<u32>) -> u64 {
-    if affinity_secs.is_some() {
-        return u64::from(u32::from(at.vip)) << 32;
-    }
-    let proto = match at.proto {
-        Proto::Tcp => 0,
-        Proto::Udp => 1 << 16,
-    };
-    u64::from(u32::from(at.vip)) << 32 | proto | u64::from(at.port)
 }

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! View + LocalFacts --plan()--> LbPlan --netns_fragment()--> part of `inet weft` in weft's netns
+//!                                      \--service_map()----> the table of ordinary services
 //!                                      \--host_fragment()--> part of `inet weft` on the host
 //! ```
 //!
@@ -16,10 +17,10 @@
 mod balance;
 mod destinations;
 mod frontend;
-pub mod maglev;
 mod plan;
 mod render;
 mod retry;
+mod scheduler;
 mod shares;
 mod sources;
 mod stale;
@@ -28,12 +29,14 @@ pub use balance::Balance;
 pub use destinations::Destinations;
 pub use frontend::Frontend;
 pub use plan::{LbPlan, PreviousPlan, next_plan, plan};
-pub use render::HASH_SEED;
 pub use render::host::host_fragment;
 pub use render::netns::{
     ASKS_HOST, ASKS_VIP, PUBLISHED_RANGES, PUBLISHED4, PUBLISHED6, netns_fragment,
 };
 pub use render::retry::REFUSED;
+pub use render::service_map;
 pub use retry::RetryPlan;
+pub use scheduler::hash::CONNECTION_HASH;
+pub use scheduler::{Pick, Schedule};
 pub use sources::{Sources, Target};
 pub use stale::{CurrentRules, may_move_flows};

@@ -182,7 +182,12 @@ impl LbPlan {
         let services = self.services.iter();
         let looked_up = services.filter(|(at, balance)| !has_chain(at, balance));
         looked_up
-            .map(|(at, balance)| (service_key(at), (balance.target, balance.table.clone())))
+            .map(|(at, balance)| {
+                (
+                    service_key(at),
+                    (balance.target, balance.schedule.slots.clone()),
+                )
+            })
             .collect()
     }
 

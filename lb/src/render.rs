@@ -6,20 +6,32 @@ pub(crate) mod host;
 pub(crate) mod netns;
 mod relay;
 pub(crate) mod retry;
+mod slots;
 mod sources;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use weft_model::Proto;
 use weft_model::nftables::Family;
 use weft_model::objects::Span;
+use weft_model::service_map::ServiceMap;
 
 use crate::frontend::Frontend;
 use crate::plan::LbPlan;
+use crate::scheduler::hash::CONNECTION_HASH;
 
-/// Seed of the kernel's hash over a client's address and port ("weft" in ASCII). All nodes must use
-/// the same.
-pub const HASH_SEED: u32 = 0x7765_6674;
+/// Returns the contents of the table for the frontends without chains of their own.
+pub fn service_map(plan: &LbPlan) -> ServiceMap {
+    ServiceMap {
+        plan: plan.plan,
+        ipv6: plan.ipv6,
+        hash: CONNECTION_HASH,
+        asks_vip: netns::ASKS_VIP,
+        asks_host: netns::ASKS_HOST,
+        fronts: plan.in_service_table(),
+        published: plan.published_by_address(),
+    }
+}
 
 /// Returns the IP versions that are enabled.
 fn families(plan: &LbPlan) -> impl Iterator<Item = Family> + use<> {
@@ -67,4 +79,13 @@ fn dnat(to: IpAddr, proto: Proto, port: Option<u16>) -> String {
         IpAddr::V4(_) => format!("meta l4proto {proto} dnat ip to {to}{port}"),
         IpAddr::V6(_) => format!("meta l4proto {proto} dnat ip6 to [{to}]{port}"),
     }
+}
+
+fn backend_chain(at: &Frontend, backend: Ipv4Addr) -> String {
+    format!("{}_to_{}", name(at), underscored(backend))
+}
+
+fn underscored(ip: Ipv4Addr) -> String {
+    let [a, b, c, d] = ip.octets();
+    format!("{a}_{b}_{c}_{d}")
 }

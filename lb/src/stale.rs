@@ -100,7 +100,7 @@ impl<'a> CurrentRules<'a> {
             None => is_balanced && self.is_ours(flow.to.ip()) && !self.awaits_backend(flow),
             Some((balance, target)) => {
                 let is_backend = translated_to.is_some_and(|ip| {
-                    balance.table.contains(&ip) || balance.finishing.contains(&ip)
+                    balance.chosen().any(|chosen| chosen == ip) || balance.finishing.contains(&ip)
                 });
                 !is_backend || target != flow.translated_to.port()
             }

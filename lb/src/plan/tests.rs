@@ -101,7 +101,7 @@ fn only_containers_are_backends() {
     );
     let (at, balance) = plan.services.first_key_value().unwrap();
     assert_eq!((at.port, balance.target), (80, 1080));
-    let backends: BTreeSet<Ipv4Addr> = balance.table.iter().copied().collect();
+    let backends: BTreeSet<Ipv4Addr> = balance.schedule.slots.iter().copied().collect();
     assert_eq!(
         backends,
         [10, 11].map(|n| Ipv4Addr::new(10, 32, 0, n)).into()
@@ -135,7 +135,7 @@ fn a_silent_node_s_backends_are_left_out_until_it_answers() {
     view.members[1].liveness = Liveness::Silent;
     let fewer = plan(&view, &local(&view));
     let (_, balance) = fewer.services.first_key_value().unwrap();
-    assert!(balance.table.iter().all(|ip| ip.octets()[3] == 10));
+    assert!(balance.schedule.slots.iter().all(|ip| ip.octets()[3] == 10));
     view.members[1].liveness = Liveness::Alive;
     assert_eq!(plan(&view, &local(&view)), all);
 }

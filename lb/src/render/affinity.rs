@@ -9,12 +9,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use weft_model::nftables::{Family, SetKind, Table, anonymous};
+use weft_model::nftables::{Family, SetKind, Table};
 
-use super::{HASH_SEED, dnat, families, name};
+use super::{backend_chain, dnat, families, slots, underscored};
 use crate::balance::Balance;
 use crate::frontend::Frontend;
 use crate::plan::LbPlan;
+use crate::scheduler::Pick;
 
 /// Maximum number of remembered clients per backend. Further clients are assigned by the hash
 /// alone.
@@ -27,15 +28,6 @@ fn client_set(family: u8, vip: Ipv4Addr, backend: Ipv4Addr) -> String {
         underscored(vip),
         underscored(backend)
     )
-}
-
-fn backend_chain(at: &Frontend, backend: Ipv4Addr) -> String {
-    format!("{}_to_{}", name(at), underscored(backend))
-}
-
-fn underscored(ip: Ipv4Addr) -> String {
-    let [a, b, c, d] = ip.octets();
-    format!("{a}_{b}_{c}_{d}")
 }
 
 /// Adds the sets of all backends. Timeouts are in the rules, so that a changed timeout does not
@@ -69,7 +61,7 @@ pub(super) fn balance_rules(
     secs: u32,
     table: &mut Table,
 ) -> Vec<String> {
-    let backends: BTreeSet<Ipv4Addr> = balance.table.iter().copied().collect();
+    let backends: BTreeSet<Ipv4Addr> = balance.chosen().collect();
     let port = (!at.is_range()).then_some(balance.target);
     for backend in &backends {
         let rules = families(plan).flat_map(|family @ Family { ip, version, .. }| {
@@ -83,11 +75,6 @@ pub(super) fn balance_rules(
         table.chain(backend_chain(at, *backend), rules.collect());
     }
 
-    let slots = balance.table.iter().enumerate();
-    let slots =
-        anonymous(slots.map(|(slot, ip)| format!("{slot} : goto {}", backend_chain(at, *ip))));
-    let size = balance.table.len();
-
     let mut rules = Vec::new();
     for Family { ip, version, .. } in families(plan) {
         rules.extend(balance.standby.iter().map(|backend| {
@@ -98,9 +85,8 @@ pub(super) fn balance_rules(
             let set = client_set(version, at.vip, *backend);
             format!("{ip} saddr @{set} goto {}", backend_chain(at, *backend))
         }));
-        rules.push(format!(
-            "meta nfproto ipv{version} jhash {ip} saddr mod {size} seed {HASH_SEED:#x} vmap {slots}"
-        ));
     }
+    let Pick::Hash(hash) = balance.schedule.pick;
+    rules.extend(slots::dispatch(plan, at, &balance.schedule.slots, hash));
     rules
 }

@@ -11,10 +11,11 @@ use weft_model::objects::Published;
 use weft_model::rules;
 
 use super::{
-    HASH_SEED, chain_suffix, dnat, families, relay, retry, skip_exceptions, sources, to_ports,
+    chain_suffix, dnat, families, relay, retry, skip_exceptions, slots, sources, to_ports,
 };
 use crate::frontend::Frontend;
 use crate::plan::LbPlan;
+use crate::scheduler::Pick;
 
 /// Renders the balancer's part of the host's table. The base filter decides whether forwarding is
 /// allowed.
@@ -266,16 +267,8 @@ fn direct(plan: &LbPlan, front: &Frontend) -> Vec<String> {
         return dnat_rules(plan, only, front.proto, Some(target));
     }
 
-    let size = balance.table.len();
-    let rules = families(plan).map(|family @ Family { ip, .. }| {
-        let slots = balance.table.iter().enumerate();
-        let here = slots.filter(|(_, to)| plan.local.contains(to));
-        let here = here.map(|(slot, to)| format!("{slot} : {}", family.address(&plan.plan, *to)));
-        let map = anonymous(here);
-        let hash = format!("jhash {ip} saddr . tcp sport mod {size} seed {HASH_SEED:#x}");
-        format!("meta l4proto tcp dnat {ip} to {hash} map {map} : {target}")
-    });
-    rules.collect()
+    let Pick::Hash(hash) = balance.schedule.pick;
+    slots::translate(plan, front, balance, hash, |ip| plan.local.contains(&ip))
 }
 
 /// Returns rules that translate to an address in each IP version, and to `port` if given.

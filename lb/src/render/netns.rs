@@ -33,10 +33,11 @@ use weft_model::nftables::{Family, Policy, SetKind, Table, anonymous};
 use weft_model::objects::Span;
 use weft_model::rules;
 
-use super::{HASH_SEED, affinity, families, name, retry, sources, to_ports};
+use super::{affinity, families, name, retry, slots, sources, to_ports};
 use crate::balance::Balance;
 use crate::frontend::Frontend;
 use crate::plan::{LbPlan, has_chain, published_at};
+use crate::scheduler::Pick;
 use crate::sources::Target;
 
 /// Set of `address . protocol . port` on this host that accept packets from outside the overlay,
@@ -200,31 +201,12 @@ fn balance_chain(plan: &LbPlan, at: &Frontend, balance: &Balance, table: &mut Ta
         rules.push(format!("tcp dport {port} goto {}", name(&single)));
     }
 
+    let Pick::Hash(hash) = balance.schedule.pick;
     rules.extend(match balance.affinity_secs {
         Some(secs) => affinity::balance_rules(plan, at, balance, secs, table),
-        None => hash_rules(plan, at, balance),
+        None => slots::translate(plan, at, balance, hash, |_| true),
     });
     table.chain(name(at), rules);
-}
-
-fn hash_rules(plan: &LbPlan, at: &Frontend, balance: &Balance) -> Vec<String> {
-    let size = balance.table.len();
-    let proto = at.proto;
-    // Port ranges keep the port number.
-    let port = match at.is_range() {
-        true => String::new(),
-        false => format!(" : {}", balance.target),
-    };
-    let rules = families(plan).map(|family @ Family { ip, .. }| {
-        let slots = balance
-            .table
-            .iter()
-            .map(|to| family.address(&plan.plan, *to));
-        let slots = anonymous(slots.enumerate().map(|(slot, to)| format!("{slot} : {to}")));
-        let hash = format!("jhash {ip} saddr . {proto} sport mod {size} seed {HASH_SEED:#x}");
-        format!("meta l4proto {proto} dnat {ip} to {hash} map {slots}{port}")
-    });
-    rules.collect()
 }
 
 /// Returns the rules that look up a packet's destination in a verdict map. They match the protocol

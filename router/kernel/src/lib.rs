@@ -97,7 +97,7 @@ pub use linux::tables::nft;
 pub use linux::tables::policy_sets::UnmatchedFlow;
 pub use linux::tables::refusals::RefusalSets;
 pub use linux::tables::rules::Rules;
-pub use linux::tables::services::{ServiceMap, ServiceTable, Slots};
+pub use linux::tables::services::ServiceTable;
 pub use linux::watch::{KernelEvent, Watch, watch};
 pub use plan::container_routes::RoutedBy;
 pub use plan::{HostPlan, NetnsPlan, plan_host, plan_netns, veth_name};

@@ -39,6 +39,7 @@ pub mod refusals;
 pub mod routing;
 pub mod rule_advice;
 mod secret;
+pub mod service_map;
 pub mod shared_names;
 pub mod sorted_diff;
 pub mod suggestions;

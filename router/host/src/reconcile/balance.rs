@@ -5,14 +5,13 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use weft_kernel::{Backend, Forwarded, RelaySocket, ServiceMap};
-use weft_lb::{
-    ASKS_HOST, ASKS_VIP, HASH_SEED, LbPlan, PreviousPlan, host_fragment, netns_fragment,
-};
+use weft_kernel::{Backend, Forwarded, RelaySocket};
+use weft_lb::{LbPlan, PreviousPlan, host_fragment, netns_fragment, service_map};
 use weft_model::Proto;
 use weft_model::host::LocalFacts;
 use weft_model::nftables::Table;
 use weft_model::objects::{Published, Span};
+use weft_model::service_map::ServiceMap;
 use weft_model::view::View;
 
 /// The current plan and its rules.
@@ -162,16 +161,4 @@ fn backends(plan: &LbPlan) -> BTreeSet<Backend> {
         );
     }
     backends
-}
-
-fn service_map(plan: &LbPlan) -> ServiceMap {
-    ServiceMap {
-        plan: plan.plan,
-        ipv6: plan.ipv6,
-        seed: HASH_SEED,
-        asks_vip: ASKS_VIP,
-        asks_host: ASKS_HOST,
-        fronts: plan.in_service_table(),
-        published: plan.published_by_address(),
-    }
 }

@@ -5,21 +5,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use weft_kernel::ServiceMap;
-use weft_lb::{ASKS_HOST, ASKS_VIP, HASH_SEED, LbPlan};
+use weft_lb::LbPlan;
 use weft_model::Proto;
 use weft_model::objects::ServiceKey;
+use weft_model::service_map::ServiceMap;
 
 pub(crate) fn service_map(plan: &LbPlan) -> Arc<ServiceMap> {
-    Arc::new(ServiceMap {
-        plan: plan.plan,
-        ipv6: plan.ipv6,
-        seed: HASH_SEED,
-        asks_vip: ASKS_VIP,
-        asks_host: ASKS_HOST,
-        fronts: plan.in_service_table(),
-        published: plan.published_by_address(),
-    })
+    Arc::new(weft_lb::service_map(plan))
 }
 
 /// Returns a chain for each service, at the position where the kernel looks it up.

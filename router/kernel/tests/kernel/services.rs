@@ -7,10 +7,11 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use weft_kernel::nft::Where;
-use weft_kernel::{KernelEvent, ServiceMap, ServiceTable, Slots, watch};
-use weft_lb::{ASKS_HOST, ASKS_VIP, HASH_SEED};
+use weft_kernel::{KernelEvent, ServiceTable, watch};
+use weft_lb::{ASKS_HOST, ASKS_VIP, CONNECTION_HASH};
 use weft_model::Proto;
 use weft_model::objects::ServiceKey;
+use weft_model::service_map::{ServiceMap, Slots};
 
 use crate::lab::{Lab, on_a_host, sh};
 
@@ -36,7 +37,7 @@ fn service_map(lab: &Lab, services: u32) -> Arc<ServiceMap> {
     Arc::new(ServiceMap {
         plan: lab.view.plan,
         ipv6: true,
-        seed: HASH_SEED,
+        hash: CONNECTION_HASH,
         asks_vip: ASKS_VIP,
         asks_host: ASKS_HOST,
         fronts: fronts.collect(),

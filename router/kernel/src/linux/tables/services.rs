@@ -17,7 +17,7 @@
 //!
 //! * `services` (prerouting, dstnat + 10) looks up the chain for a connection. It runs after
 //!   `lb_nat`, which handles all other services.
-//! * `of_N` hashes the client's address and port to one of N slots, and translates the destination.
+//! * `of_N` hashes a connection to one of N slots, and translates the destination.
 //! * `own_of_N` does the same for published ports.
 
 mod change;
@@ -27,8 +27,9 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use weft_model::Proto;
 use weft_model::objects::{PublishedAt, ServiceKey};
-use weft_model::{AddressPlan, Proto};
+use weft_model::service_map::{HeaderField, PacketHash, ServiceMap, Slots};
 
 use self::change::Change;
 use crate::error::{Doing, Result};
@@ -49,6 +50,11 @@ const TABLE: &str = "weft_services";
 const NFT_MSG_DELTABLE: u16 = 2;
 const NFTA_SET_DESC: u16 = 9;
 const NFTA_SET_DESC_SIZE: u16 = 1;
+const NFTA_HASH_SREG: u16 = 1;
+const NFTA_HASH_DREG: u16 = 2;
+const NFTA_HASH_LEN: u16 = 3;
+const NFTA_HASH_MODULUS: u16 = 4;
+const NFTA_HASH_SEED: u16 = 5;
 const NFT_SET_MAP: u32 = 8;
 const NFT_DATA_VERDICT: u32 = 0xffff_ff00;
 /// nft(8)'s type numbers. They only determine how nft shows the elements.
@@ -72,7 +78,7 @@ const BEHIND_LB_NAT: i32 = -100 + 10;
 const fn word(number: u32) -> u32 {
     8 + number
 }
-/// Input of the hash: client address and port.
+/// Input of the hash.
 const HASHED: u32 = word(0);
 /// Key of `own`: address of the host, protocol, port.
 const OWN_KEY: u32 = word(0);
@@ -134,30 +140,6 @@ const OWN_FRONTS: Map = Map {
 /// All maps, in the order of their IDs.
 const MAPS: [Map; 4] = [FRONTS, SLOTS, OWN, OWN_FRONTS];
 
-/// Port of the backends, and the backend of each slot. There is at least one slot.
-pub type Slots = (u16, Arc<[Ipv4Addr]>);
-
-/// Wanted contents of the table.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServiceMap {
-    pub plan: AddressPlan,
-    /// Whether services also have IPv6 addresses.
-    pub ipv6: bool,
-    /// Seed of the hash that chooses a slot from a client's address and port. All hosts use the
-    /// same one.
-    pub seed: u32,
-    /// Mark bits that `inet weft` sets on the first packet of a connection that may be for a
-    /// service. Packets without them are not translated. So a table that an older version of weft
-    /// finds and ignores has no effect.
-    pub asks_vip: u32,
-    /// The same for connections from containers to the host's own addresses.
-    pub asks_host: u32,
-    /// Backends of each service port.
-    pub fronts: BTreeMap<ServiceKey, Slots>,
-    /// Published ports at the host's addresses, with the service port that each stands for.
-    pub published: BTreeMap<PublishedAt, ServiceKey>,
-}
-
 /// Manages the table.
 #[derive(Debug, Default)]
 pub struct ServiceTable {
@@ -175,30 +157,28 @@ struct Applied {
     foreign: ForeignChanges,
 }
 
-impl ServiceMap {
-    /// Returns the number of elements of each map.
-    fn counts(&self) -> [usize; 4] {
-        let slots = self.fronts.values().map(|(_, slots)| slots.len());
-        let own = self.published.len();
-        [self.fronts.len(), slots.sum(), own, own]
-    }
+/// Returns the number of elements of each map.
+fn counts(service_map: &ServiceMap) -> [usize; 4] {
+    let slots = service_map.fronts.values().map(|(_, slots)| slots.len());
+    let own = service_map.published.len();
+    [service_map.fronts.len(), slots.sum(), own, own]
+}
 
-    /// Whether both need the same rules, so that only elements differ.
-    fn has_same_rules(&self, other: &Self) -> bool {
-        self.plan == other.plan
-            && self.ipv6 == other.ipv6
-            && self.seed == other.seed
-            && self.asks_vip == other.asks_vip
-            && self.asks_host == other.asks_host
-    }
+/// Whether both need the same rules, so that only elements differ.
+fn have_same_rules(one: &ServiceMap, other: &ServiceMap) -> bool {
+    one.plan == other.plan
+        && one.ipv6 == other.ipv6
+        && one.hash == other.hash
+        && one.asks_vip == other.asks_vip
+        && one.asks_host == other.asks_host
+}
 
-    /// Returns netfilter's numbers of the IP versions that services have.
-    fn families(&self) -> &'static [u8] {
-        if self.ipv6 {
-            &[NFPROTO_IPV4, NFPROTO_IPV6]
-        } else {
-            &[NFPROTO_IPV4]
-        }
+/// Returns netfilter's numbers of the IP versions that services have.
+fn families(service_map: &ServiceMap) -> &'static [u8] {
+    if service_map.ipv6 {
+        &[NFPROTO_IPV4, NFPROTO_IPV6]
+    } else {
+        &[NFPROTO_IPV4]
     }
 }
 
@@ -286,8 +266,8 @@ fn apply(
             return Ok(Applied { foreign, ..last });
         }
         other => other.filter(|last| {
-            last.service_map.has_same_rules(service_map)
-                && last.map_sizes.fits(service_map.counts())
+            have_same_rules(&last.service_map, service_map)
+                && last.map_sizes.fits(counts(service_map))
         }),
     };
 
@@ -312,7 +292,7 @@ fn apply(
     let (mut slot_counts, map_sizes) = match &last {
         Some(last) => (last.slot_counts.clone(), last.map_sizes),
         None => {
-            let map_sizes = MapSizes::for_elements(service_map.counts());
+            let map_sizes = MapSizes::for_elements(counts(service_map));
             new_table(&mut batch, service_map, map_sizes);
             (BTreeSet::new(), map_sizes)
         }
@@ -417,7 +397,7 @@ fn new_table(batch: &mut Batch, service_map: &ServiceMap, map_sizes: MapSizes<4>
 
     let base = chain("services", "nat", PRE_ROUTING, BEHIND_LB_NAT);
     new_chain(batch, TABLE, base);
-    for family in service_map.families() {
+    for family in families(service_map) {
         for rule in entries(service_map, *family) {
             new_rule(batch, TABLE, "services", &rule);
         }
@@ -504,7 +484,7 @@ fn new_slot_chains(batch: &mut Batch, service_map: &ServiceMap, slots: usize) {
         new_chain_without_hook(batch, TABLE, &chain);
     }
 
-    for family in service_map.families() {
+    for family in families(service_map) {
         let is_v4 = *family == NFPROTO_IPV4;
         let vip = payload(NETWORK_HEADER, if is_v4 { 16 } else { 36 }, 4, KEY);
         let front = [vip, protocol_and_port(KEY + 1)].concat();
@@ -529,22 +509,35 @@ fn filled_by_maps(words: &[u32]) -> Vec<u8> {
         .collect()
 }
 
-/// Builds the rule that chooses a slot and translates the destination. `front` loads the service's
-/// key. The hash is nft's `jhash ip saddr . tcp sport mod N`, which hosts with older versions of
-/// weft also use.
-fn translation(service_map: &ServiceMap, is_v4: bool, slots: usize, front: &[u8]) -> Vec<u8> {
-    let (family, source, length) = if is_v4 {
-        (NFPROTO_IPV4, 12, 4)
-    } else {
-        (NFPROTO_IPV6, 8, 16)
-    };
-    let hash = numbers(&[
-        (1, HASHED),
-        (2, KEY + 3),
-        (3, length + 4),
-        (4, slots as u32),
-        (5, service_map.seed),
+/// Leaves the number of a slot in the last word of [`KEY`].
+fn slot_number(hash: PacketHash, is_v4: bool, slots: usize) -> Vec<u8> {
+    let mut expressions = Vec::new();
+    let mut words = 0;
+    for field in hash.fields {
+        let (header, offset, length) = match field {
+            HeaderField::SourceAddress if is_v4 => (NETWORK_HEADER, 12, 4),
+            HeaderField::SourceAddress => (NETWORK_HEADER, 8, 16),
+            HeaderField::SourcePort => (TRANSPORT_HEADER, 0, 2),
+        };
+        expressions.extend(payload(header, offset, length, HASHED + words));
+        // nft(8) pads each part of a concatenation too, so its rules choose the same slot.
+        words += length.div_ceil(4);
+    }
+
+    let attributes = numbers(&[
+        (NFTA_HASH_SREG, HASHED),
+        (NFTA_HASH_DREG, KEY + 3),
+        (NFTA_HASH_LEN, 4 * words),
+        (NFTA_HASH_MODULUS, slots as u32),
+        (NFTA_HASH_SEED, hash.seed),
     ]);
+    [expressions, expression("hash", &attributes)].concat()
+}
+
+/// Builds the rule that chooses a slot and translates the destination. `front` loads the service's
+/// key.
+fn translation(service_map: &ServiceMap, is_v4: bool, slots: usize, front: &[u8]) -> Vec<u8> {
+    let family = if is_v4 { NFPROTO_IPV4 } else { NFPROTO_IPV6 };
     let first = service_map.plan.v6(Ipv4Addr::UNSPECIFIED).octets();
     let address = if is_v4 { BACKEND4 } else { BACKEND6 };
     let dnat = numbers(&[(1, 1), (2, family.into()), (3, address), (5, BACKEND_PORT)]);
@@ -552,9 +545,7 @@ fn translation(service_map: &ServiceMap, is_v4: bool, slots: usize, front: &[u8]
     [
         is_meta(META_NFPROTO, &[family]),
         front.to_vec(),
-        payload(NETWORK_HEADER, source, length, HASHED),
-        payload(TRANSPORT_HEADER, 0, 2, HASHED + length / 4),
-        expression("hash", &hash),
+        slot_number(service_map.hash, is_v4, slots),
         shifted(KEY + 3, SHIFT),
         load_to(&first[..4], BACKEND6),
         filled_by_maps(&[BACKEND4, BACKEND_PORT]),

@@ -18,8 +18,9 @@ use std::time::Duration;
 use nix::sched::{CloneFlags, setns};
 use socket2::{Domain, SockAddr, Socket, Type};
 use weft_kernel::nft::Where;
-use weft_kernel::{Host, ServiceMap, ServiceTable};
+use weft_kernel::{Host, ServiceTable};
 use weft_model::layout::{UDP_CARRIER_MAC, mac_text, peer_link_local, peer_mac, peer_table};
+use weft_model::service_map::ServiceMap;
 use weft_model::{AddressPlan, ClusterId, PeerNumber};
 
 use crate::lab::uninterrupted;

@@ -100,7 +100,7 @@ pub(crate) fn remembered(view: &View, balance: &LbPlan) -> FastMemory {
     let mut memory = FastMemory::default();
     let services = balance.services.iter();
     let backends = services.flat_map(|(at, balance)| {
-        balance.table.iter().map(|ip| Backend {
+        balance.schedule.slots.iter().map(|ip| Backend {
             ip: *ip,
             proto: at.proto,
             port: balance.target,

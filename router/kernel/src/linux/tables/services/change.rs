@@ -246,7 +246,7 @@ mod tests {
         ServiceMap {
             plan: AddressPlan::new(AddressPlan::DEFAULT_RANGE, &ClusterId([7; 16])).unwrap(),
             ipv6: true,
-            seed: 1,
+            hash: weft_lb::CONNECTION_HASH,
             asks_vip: 1,
             asks_host: 2,
             fronts: (1..=services)

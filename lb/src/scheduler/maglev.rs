@@ -16,11 +16,11 @@ const SLOTS_PER_BACKEND: usize = 10;
 const SOFT_MAX_SIZE: usize = 1021;
 
 /// Maximum number of backends in a table. Further backends get no new connections.
-pub const MAX_BACKENDS: usize = 2046;
+const MAX_BACKENDS: usize = 2046;
 
 /// Returns the number of slots for this many backends. `shares` is the sum of their shares, in
 /// multiples of the smallest.
-pub fn size(backends: usize, shares: usize) -> usize {
+fn size(backends: usize, shares: usize) -> usize {
     let wanted = shares * SLOTS_PER_BACKEND;
     let wanted = wanted.min(SOFT_MAX_SIZE).max(backends * 2);
     let fit = SIZES.iter().copied().find(|s| *s >= wanted);
@@ -30,7 +30,7 @@ pub fn size(backends: usize, shares: usize) -> usize {
 /// Returns the table for `backends` and their shares, or an empty one if there are none. The
 /// backends must be distinct and in ascending order, and no share may be 0. `service` distinguishes
 /// the tables of services with the same backends.
-pub fn table(backends: &[(Ipv4Addr, u16)], service: u64) -> Vec<Ipv4Addr> {
+pub(super) fn table(backends: &[(Ipv4Addr, u16)], service: u64) -> Vec<Ipv4Addr> {
     let backends = &backends[..backends.len().min(MAX_BACKENDS)];
     let shares = backends.iter().map(|(_, share)| usize::from(*share));
     let Some(max) = shares.clone().max() else {
@@ -95,7 +95,7 @@ impl Walk {
 
 /// The finalizer of SplitMix64 (Steele et al., OOPSLA 2014). It must never change, because all
 /// nodes must agree.
-pub(crate) fn mix(value: u64) -> u64 {
+pub(super) fn mix(value: u64) -> u64 {
     let mut z = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
