@@ -6,6 +6,7 @@
 
 use std::fs;
 use std::os::unix::net::UnixListener;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +39,7 @@ use weft_model::view::View;
 
 use super::state::HOST_STATE;
 use super::stop::{self, Underway};
+use super::stored;
 use crate::api::{ControlSocket, metrics};
 use crate::background::{Ready, Summary};
 use crate::handover::{Handing, Inheritance, Successor};
@@ -148,6 +150,7 @@ pub(super) async fn serve(
         docker_socket,
     ));
     spawn_host_tasks(&mut tasks, &daemon, &run_config, has_vxlan);
+    let run_dir = run_config.run_dir.clone();
     let watch = spawn_change_watchers(&mut tasks, &daemon, run_config, own_names, has_vxlan);
 
     info!(node = %summary.node, cluster = %summary.cluster, "up");
@@ -182,7 +185,15 @@ pub(super) async fn serve(
     drop(lan_marker);
     daemon.event_log.report(&EventKind::Stopped);
     service_manager::stopping();
-    finish(daemon, notices, tasks, underway, name_server.handle).await;
+    finish(
+        daemon,
+        notices,
+        tasks,
+        underway,
+        name_server.handle,
+        &run_dir,
+    )
+    .await;
 
     if let Exit::Failed(failure) = exit {
         error!("{failure}");
@@ -437,6 +448,7 @@ async fn finish(
     mut tasks: JoinSet<()>,
     mut underway: Underway,
     name_server: weft_dns::Handle,
+    run_dir: &Path,
 ) {
     let down_reply = daemon.stop.take_waiting();
     if down_reply.is_some() {
@@ -445,16 +457,22 @@ async fn finish(
     }
 
     underway.remove_socket();
+    let may_restart = down_reply.is_none() && service::is_above();
+    // The lock keeps other tasks from binding the ports again.
+    let mut ports = daemon.ports.lock().await;
+    if may_restart {
+        stored::leave_ports(std::mem::take(&mut ports), run_dir).await;
+    }
     let state = underway.end().await;
     daemon.event_log.flush();
     daemon.disk.close();
-    *daemon.ports.lock().await = PortServer::default();
+    *ports = PortServer::default();
     // Drops the last reference to the carrier, which ends its threads and closes the TAP device.
     drop(daemon.packets.take());
 
     // Name servers stop last: from here on, queries wait for the next daemon.
     let mut unanswered = name_server.stop().await;
-    if down_reply.is_none() && service::is_above() {
+    if may_restart {
         unanswered.extend(daemon.names_inside.leave_sockets().await)
     } else {
         daemon.names_inside.end_all().await

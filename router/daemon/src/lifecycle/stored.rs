@@ -1,14 +1,71 @@
-//! Takes over the descriptors that the service manager has stored for this daemon.
+//! Passes descriptors from one daemon to the next through the service manager.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io};
 
 use tracing::{debug, warn};
 use weft_host::containers::names_inside::Purpose;
+use weft_host::publish::PortServer;
 use weft_host::system::service_manager::{
-    DNS_TCP, DNS_UDP, INSIDE, SHIELD, TAP, TCP, UDP4, UDP6, stored,
+    DNS_TCP, DNS_UDP, INSIDE, SHIELD, TAP, TCP, UDP4, UDP6, store_published, stored,
 };
+use weft_model::Proto;
+use weft_model::objects::Published;
 
 use crate::handover::Inheritance;
 
-pub(super) fn from_service_manager() -> Inheritance {
+/// File in the run directory with [`ListenerPorts`]. A socket does not know its published port if
+/// podman has bound that.
+const LISTENERS: &str = "listeners.json";
+/// How long relayed requests may take to finish. New clients wait for this time too.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The published address and TCP port of each stored listener, by its inode.
+type ListenerPorts = BTreeMap<u64, (Option<IpAddr>, u16)>;
+
+/// Lets new clients of published ports queue for the next daemon, and waits for the accepted ones.
+/// If no daemon follows, the service manager closes the listeners.
+pub(super) async fn leave_ports(ports: PortServer, run_dir: &Path) {
+    if let Err(error) = store_listeners(&ports, run_dir) {
+        warn!(%error, "published ports refuse this host's programs until the next start");
+    }
+
+    let relays = ports.relays();
+    drop(ports);
+    let _ = tokio::time::timeout(RELAY_TIMEOUT, relays.ended()).await;
+}
+
+fn store_listeners(ports: &PortServer, run_dir: &Path) -> io::Result<()> {
+    let mut listeners = ports.descriptors()?;
+    listeners.retain(|place, _| place.proto == Proto::Tcp);
+
+    let places = listeners.iter();
+    let places: ListenerPorts = places
+        .filter_map(|(place, fd)| Some((inode(fd)?, (place.addr, place.port))))
+        .collect();
+    fs::write(run_dir.join(LISTENERS), serde_json::to_vec(&places)?)?;
+    listeners.values().for_each(store_published);
+    Ok(())
+}
+
+/// Without a readable file, the carrier closes the listeners, and their ports are bound again.
+fn take_listener_ports(run_dir: &Path) -> ListenerPorts {
+    let path = run_dir.join(LISTENERS);
+    let bytes = fs::read(&path).unwrap_or_default();
+    let _ = fs::remove_file(path);
+    serde_json::from_slice(&bytes).unwrap_or_default()
+}
+
+fn inode(socket: &OwnedFd) -> Option<u64> {
+    Some(nix::sys::stat::fstat(socket).ok()?.st_ino)
+}
+
+pub(super) fn from_service_manager(run_dir: &Path) -> Inheritance {
+    let published = take_listener_ports(run_dir);
     let mut found = Inheritance::default();
     let carrier = &mut found.carrier;
 
@@ -17,7 +74,14 @@ pub(super) fn from_service_manager() -> Inheritance {
             (Ok(fd), TAP) => carrier.taps.push(fd),
             (Ok(fd), UDP4) => carrier.v4 = Some(fd),
             (Ok(fd), UDP6) => carrier.v6 = Some(fd),
-            (Ok(fd), TCP) => carrier.tcp.push(fd),
+            (Ok(fd), TCP) => match inode(&fd).and_then(|inode| published.get(&inode)) {
+                Some(&(addr, port)) => {
+                    found
+                        .placeholders
+                        .insert(Published::one(Proto::Tcp, addr, port), fd);
+                }
+                None => carrier.tcp.push(fd),
+            },
             (Ok(fd), SHIELD) => found.shield = Some(fd),
             (Ok(fd), DNS_UDP) => found.dns_udp.push(fd),
             (Ok(fd), DNS_TCP) => found.dns_tcp.push(fd),

@@ -225,18 +225,22 @@ impl Relays {
         }
     }
 
+    /// Waits until no connection is relayed.
+    pub async fn ended(&self) {
+        // Fails only without a sender, which `self` has.
+        let _ = self.count.subscribe().wait_for(|count| *count == 0).await;
+    }
+
     /// Waits until all connections have ended and the next daemon has taken over all listeners,
     /// until a signal arrives, or until weft's network namespace is gone.
     pub async fn outlast(&self, signals: &mut Signals, weft_netns: &Path) {
-        let mut counted = self.count.subscribe();
         let ended = async {
             self.proxy_listeners.wait_for_successor().await;
-            let count = *counted.borrow_and_update();
+            let count = *self.count.borrow();
             if count > 0 {
                 info!(count, "waiting for relayed connections to end");
             }
-            // Fails only without a sender, which `self` has.
-            let _ = counted.wait_for(|count| *count == 0).await;
+            self.ended().await;
         };
         let gone = async {
             while weft_netns.exists() {

@@ -69,6 +69,14 @@ pub fn store_carrier(descriptors: &Descriptors) {
     }
 }
 
+/// Stores the listener of a published port until the next [`store_carrier`].
+///
+/// It has the name of the carrier's listeners, because every version removes those at its start. Under
+/// a name of its own, it would keep the port from a version before 0.7.0.
+pub fn store_published(listener: &OwnedFd) {
+    store(TCP, &[listener]);
+}
+
 /// Stores the name server's sockets, replacing earlier ones.
 pub(crate) fn store_name_server(sockets: &weft_dns::Sockets) {
     forget_name_server();

@@ -77,6 +77,7 @@ const EVENTS: [Event; 15] = {
         ("update both", Unnoticed, OnBothInTurn("up -d")),
         ("docker restart", Connects, OnH2("docker restart $WEB")),
         ("crash", Connects, OnH2("docker kill $WEB; docker start $WEB")),
+        ("restart weft", Unnoticed, RestartWeft),
         ("update one", Unnoticed, OnH2("weft compose up -d --force-recreate")),
         ("restart both", Unnoticed, OnBothInTurn("restart")),
         ("plain update", Connects, OnH2("docker compose up -d --no-deps --force-recreate web")),
@@ -85,7 +86,6 @@ const EVENTS: [Event; 15] = {
         ("scale down", Unnoticed, OnH2("weft compose up -d --scale web=1")),
         ("weft stop", Unnoticed, OnH2("weft stop $WEB; docker start $WEB")),
         ("node drain", Unnoticed, OnH2("weft node drain; docker restart $WEB; weft node drain --undo")),
-        ("restart weft", Unnoticed, RestartWeft),
         ("restart Docker", Connects, OnH2("systemctl reset-failed docker; systemctl restart docker")),
         ("reboot", Connects, Reboot),
         ("power cut", Connects, PowerCut),
@@ -283,12 +283,10 @@ impl Shop {
     }
 
     /// Whether a client has seen more failures than an event permits.
-    fn breaks(promise: Promise, action: Action, tally: &Tally) -> bool {
+    fn breaks(promise: Promise, tally: &Tally) -> bool {
         let has_failures = !tally.refused.is_empty() || !tally.broken.is_empty();
         match tally.label.as_str() {
             "haproxy" => false,
-            // The daemon relays these clients, and systemd stops it before it starts the next one.
-            "localhost" if matches!(action, Action::RestartWeft) => false,
             _ if promise == Promise::Unnoticed => has_failures,
             // This client has the address of one container.
             "name" => false,
@@ -316,7 +314,7 @@ impl Shop {
             println!("{name:14} | {}", Vec::from_iter(cells).join(" | "));
             let bad = tallies
                 .iter()
-                .filter(|one| Self::breaks(promise, action, one) || one.servers.is_empty());
+                .filter(|one| Self::breaks(promise, one) || one.servers.is_empty());
             failures.extend(bad.map(|one| format!("{name}: {one:?}")));
         }
         assert!(failures.is_empty(), "{}", failures.join("\n"));
@@ -325,7 +323,7 @@ impl Shop {
 
 #[test]
 fn update_restart_and_crash_fail_no_connection() {
-    Shop::new("routine", false).go_through(&EVENTS[..3]);
+    Shop::new("routine", false).go_through(&EVENTS[..4]);
 }
 
 #[test]

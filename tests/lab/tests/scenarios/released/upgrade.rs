@@ -41,3 +41,37 @@ fn warning_that_0_5_0_lacks_does_not_undo_the_upgrade() {
         .ok();
     assert_eq!(server.status()["version"], "0.5.0");
 }
+
+#[test]
+fn listeners_that_systemd_keeps_leave_their_ports_to_0_6_0() {
+    let lab = Lab::new("older-listeners");
+    let subnet = lab.subnet("a");
+    let laptop = Laptop::boot(&lab.host("laptop", &subnet));
+    let server = Server::with_docker(&lab.host("h1", &subnet));
+    laptop.may_enter(&server, "root");
+    server.has_image("web", "web", 80);
+    let on = server.host().v4();
+    let older = Release::Sixth.binary("weft");
+    laptop
+        .0
+        .sh(&format!("{older} up --on {on} --esp never"))
+        .ok();
+    lab.wait("Docker has the network", 30, || {
+        server.sh("docker network inspect weft").is_ok()
+    });
+    server
+        .sh("docker run -d --name web --network weft web")
+        .ok();
+    server.sh("weft service create web --publish 8080:80").ok();
+
+    let ask = || server.host().tool(&["ask", "tcp", "127.0.0.1:8080"]);
+    for flag in ["", " --back", ""] {
+        laptop
+            .weft(&words(&format!("upgrade --on {on}{flag}")))
+            .ok();
+        ask().ok();
+    }
+
+    server.sh("systemctl stop weft").ok();
+    assert!(ask().fails_with(1).contains("refused"));
+}
