@@ -84,7 +84,8 @@ fn steps(view: &View) -> Vec<Step> {
 
     // Containers of hosts that are down may return.
     let all_alive = view.members.iter().all(|m| m.liveness == Liveness::Alive);
-    let first = view.members.iter().map(|m| m.id).min();
+    let members = view.members.iter().map(|m| m.id);
+    let first = members.filter(|id| view.may_publish(id)).min();
     if all_alive && first == Some(view.me) {
         for spec in view.services.iter().map(|service| &service.spec) {
             if is_declared(spec) && !view.endpoints.iter().any(|e| declares(e, &spec.name)) {
@@ -140,13 +141,13 @@ fn declares(endpoint: &Endpoint, name: &ServiceName) -> bool {
     declared.is_some_and(|declared| declared.eq_ignore_ascii_case(name.as_str()))
 }
 
-/// Returns the first host in order that has a container of this service and is up.
+/// Returns the first host in order that has a container of this service, is up, and may create it.
 fn deciding_host(view: &View, name: &ServiceName) -> Option<NodeId> {
     view.endpoints
         .iter()
         .filter(|e| declares(e, name))
         .map(|e| e.node)
-        .filter(|id| view.answers(id))
+        .filter(|id| view.answers(id) && view.may_publish(id))
         .min()
 }
 
@@ -156,6 +157,7 @@ mod tests {
     use std::sync::Arc;
 
     use weft_model::objects::{Member, PORTS_LABEL, SERVICE_LABEL};
+    use weft_model::view::Admitted;
     use weft_model::{AddressPlan, ClusterId, EndpointId, Generation, Label, PeerNumber, Proto};
 
     use super::*;
@@ -179,7 +181,13 @@ mod tests {
     fn view(me: NodeId, endpoints: Vec<Endpoint>) -> View {
         let cluster = ClusterId([1; 16]);
         let plan = AddressPlan::new("10.32.0.0/12".parse().unwrap(), &cluster).unwrap();
+        let admitted = Admitted {
+            by: None,
+            may_publish: true,
+            may_invite: true,
+        };
         View {
+            admissions: [(ONE, admitted), (TWO, admitted)].into(),
             members: vec![member(ONE, Liveness::Alive), member(TWO, Liveness::Alive)],
             endpoints,
             ..View::empty(me, cluster, plan)
@@ -203,6 +211,21 @@ mod tests {
             &steps(&view(TWO, vec![web(TWO)]))[..],
             [Step::Create(_)]
         ));
+    }
+
+    #[test]
+    fn no_duty_falls_to_a_worker() {
+        let mut view = view(TWO, vec![web(ONE), web(TWO)]);
+        view.admissions.get_mut(&ONE).unwrap().may_publish = false;
+        let [Step::Create(spec)] = &steps(&view)[..] else {
+            panic!("{:?}", steps(&view))
+        };
+
+        view.services = vec![spec.clone().at([10, 47, 0, 2].into()).into()];
+        view.endpoints.clear();
+        assert_eq!(steps(&view), [Step::Remove(spec.name.clone())]);
+        view.me = ONE;
+        assert_eq!(steps(&view), []);
     }
 
     #[test]
