@@ -23,6 +23,8 @@ pub struct Balance {
     pub schedule: Schedule,
     /// How long a client returns to the same backend. `None` without session affinity.
     pub affinity_secs: Option<u32>,
+    /// With affinity: all backends whose clients are remembered, also those of silent hosts.
+    pub remembered: BTreeSet<Ipv4Addr>,
     /// Backends that get no new connections now, but can get them at any moment.
     pub standby: BTreeSet<Ipv4Addr>,
     /// Backends on standby that keep their UDP flows.
@@ -122,7 +124,9 @@ impl Balancer<'_> {
                 has_affinity: affinity_secs.is_some(),
             }),
         };
+        let remembered = affinity_secs.iter().flat_map(|_| view.selected(service));
         Some(Balance {
+            remembered: remembered.map(|e| e.ip).collect(),
             target,
             schedule,
             affinity_secs,

@@ -6,7 +6,7 @@
 //! set goes to that backend without using the hash. While a backend gets no new connections,
 //! only those of its clients that connect move to another one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use weft_model::nftables::{Family, SetKind, Table};
@@ -33,21 +33,11 @@ fn client_set(family: u8, vip: Ipv4Addr, backend: Ipv4Addr) -> String {
 /// Adds the sets of all backends. Timeouts are in the rules, so that a changed timeout does not
 /// replace the sets.
 pub(super) fn client_sets(plan: &LbPlan, table: &mut Table) {
-    let mut by_vip: BTreeMap<Ipv4Addr, BTreeSet<Ipv4Addr>> = BTreeMap::new();
     for (at, balance) in &plan.services {
-        if balance.affinity_secs.is_some() {
-            by_vip
-                .entry(at.vip)
-                .or_default()
-                .extend(balance.candidates());
-        }
-    }
-
-    for (vip, backends) in by_vip {
-        for backend in backends {
+        for backend in &balance.remembered {
             for Family { version, addr, .. } in families(plan) {
-                let name = client_set(version, vip, backend);
-                table.dynamic_set(&name, SetKind::Expiring(MAX_CLIENTS, None), addr);
+                let name = client_set(version, at.vip, *backend);
+                table.dynamic_set(&name, SetKind::Remembered(MAX_CLIENTS), addr);
             }
         }
     }
@@ -77,7 +67,7 @@ pub(super) fn balance_rules(
 
     let mut rules = Vec::new();
     for Family { ip, version, .. } in families(plan) {
-        rules.extend(balance.standby.iter().map(|backend| {
+        rules.extend(balance.remembered.difference(&backends).map(|backend| {
             let set = client_set(version, at.vip, *backend);
             format!("{ip} saddr @{set} delete @{set} {{ {ip} saddr }}")
         }));

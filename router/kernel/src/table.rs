@@ -59,14 +59,20 @@ fn commands_with(
 
 /// Whether packets add elements to the set.
 pub(crate) fn is_dynamic(set: &Set) -> bool {
-    matches!(set.kind, SetKind::Dynamic(_) | SetKind::Expiring(..))
+    matches!(
+        set.kind,
+        SetKind::Dynamic(_) | SetKind::Expiring(..) | SetKind::Remembered(_)
+    )
 }
 
 /// Appends commands that reduce the memory of new dynamic sets. The kernel allocates a set for its
 /// maximum size (2 MB for 65,535 addresses) and scans it every second. It shrinks the set when an
 /// element is removed. These commands must follow those that create the sets.
 pub(crate) fn shrink_new(old: &Table, new: &Table, out: &mut String) {
-    for (name, set) in missing(&new.sets, &old.sets).filter(|(_, set)| is_dynamic(set)) {
+    let created = missing(&new.sets, &old.sets).filter(|(_, set)| is_dynamic(set));
+    // A full set would refuse the element.
+    let has_room = |set: &Set| !matches!(set.kind, SetKind::Remembered(max) if set.elements.len() >= max as usize);
+    for (name, set) in created.filter(|(_, set)| has_room(set)) {
         // No packet adds this element.
         let unspecified = match set.types.as_str() {
             "ipv4_addr" => "0.0.0.0",

@@ -119,6 +119,8 @@ pub enum SetKind {
     /// Like `Dynamic`, but elements expire: after the time that the rule gives, or else after this
     /// time.
     Expiring(u32, Option<&'static str>),
+    /// An `Expiring` set of addresses, whose elements survive when the table is replaced.
+    Remembered(u32),
     Map,
     /// A map whose types are given as expressions, such as `ether saddr : ct zone`.
     MapTypeof,
@@ -194,6 +196,9 @@ impl Set {
             SetKind::Counted => format!("type {types}; counter;"),
             SetKind::Interval => format!("type {types}; flags interval;"),
             SetKind::Dynamic(size) => format!("type {types}; size {size}; flags dynamic;"),
+            SetKind::Remembered(size) => {
+                format!("type {types}; flags dynamic,timeout; size {size};")
+            }
             SetKind::Expiring(size, timeout) => {
                 let timeout = timeout.map_or(String::new(), |time| format!(" timeout {time};"));
                 format!("type {types}; flags dynamic,timeout; size {size};{timeout}")

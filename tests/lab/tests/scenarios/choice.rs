@@ -87,6 +87,9 @@ fn removing_a_backend_moves_only_its_own_clients() {
     let late = hosts[0].serve("late", &["web"]);
     wait_backends(&lab, &hosts, 4);
     assert_eq!(led(&hosts[0]), before);
+    hosts[0].weft(&["restart"]).ok();
+    wait_backends(&lab, &hosts, 4);
+    assert_eq!(led(&hosts[0]), before, "after a restart");
     // Only the clients of a removed backend move to others.
     boxes.remove(0).stop();
     wait_backends(&lab, &hosts, 3);

@@ -43,6 +43,7 @@ const NFTA_SET_ELEM_LIST_TABLE: u16 = 1;
 const NFTA_SET_ELEM_LIST_SET: u16 = 2;
 const NFTA_SET_ELEM_LIST_ELEMENTS: u16 = 3;
 const NFTA_SET_ELEM_KEY: u16 = 1;
+const NFTA_SET_ELEM_EXPIRATION: u16 = 5;
 const NFTA_SET_ELEM_EXPR: u16 = 7;
 /// The attributes that define an element, unlike counters: `NFTA_SET_ELEM_KEY`, `_DATA`, `_FLAGS`,
 /// `_KEY_END`.
@@ -262,6 +263,21 @@ pub(crate) fn counted(
 ) -> io::Result<Vec<(Vec<u8>, Counted)>> {
     let answers = list_elements(family, table, set)?;
     Ok(each_element(&answers).filter_map(read_element).collect())
+}
+
+/// Returns the keys of a set's elements with the milliseconds until they expire, or none if the set
+/// does not exist.
+pub(crate) fn expiring(
+    family: TableFamily,
+    table: &str,
+    set: &str,
+) -> io::Result<BTreeMap<Vec<u8>, u64>> {
+    let answers = list_elements(family, table, set)?;
+    let elements = each_element(&answers).filter_map(|element| {
+        let millis = be64(attribute(element, NFTA_SET_ELEM_EXPIRATION)?)?;
+        Some((key_of(element)?.to_vec(), millis))
+    });
+    Ok(elements.collect())
 }
 
 /// Hashes the elements of a set or map without their counters. The kernel lists them in any order,

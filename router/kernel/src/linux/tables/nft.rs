@@ -5,8 +5,9 @@ use std::io;
 use std::net::IpAddr;
 
 use nix::sched::{CloneFlags, unshare};
+use tracing::warn;
 use weft_model::layout::NFT_TABLE;
-use weft_model::nftables::Table;
+use weft_model::nftables::{SetKind, Table};
 
 use crate::error::{Doing, NftError, Result};
 use crate::filter::CROWDED;
@@ -56,6 +57,7 @@ impl<'a> Where<'a> {
 
 /// Replaces the table `inet weft` in one transaction.
 pub fn apply(place: Where<'_>, wanted: &Table) -> Result<()> {
+    let wanted = &place.run(|| with_remembered(wanted.clone()))?;
     let mut commands = split_table::reopening();
     commands += &replacing(&format!("inet {NFT_TABLE}"), wanted);
     table::shrink_new(&Table::default(), wanted, &mut commands);
@@ -69,6 +71,28 @@ pub fn apply(place: Where<'_>, wanted: &Table) -> Result<()> {
         other => other,
     })??;
     Ok(())
+}
+
+/// Adds the elements that its [`SetKind::Remembered`] sets have in the calling thread's namespace.
+fn with_remembered(mut table: Table) -> Table {
+    for (name, set) in &mut table.sets {
+        let SetKind::Remembered(max) = set.kind else {
+            continue;
+        };
+        // The filter matters more than these elements.
+        let found = nfnetlink::expiring(TableFamily::Inet, NFT_TABLE, name)
+            .inspect_err(|error| warn!(%error, name, "can't read a set; it loses its elements"));
+
+        let elements = found.into_iter().flatten().filter_map(|(key, millis)| {
+            Some(format!(
+                "{} timeout {}s",
+                ip_address(&key)?,
+                millis / 1000 + 1
+            ))
+        });
+        set.elements = elements.take(max as usize).collect();
+    }
+    table
 }
 
 /// Checks in a temporary namespace whether this host's nft supports the filter of the `vxlan`
