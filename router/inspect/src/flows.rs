@@ -1,6 +1,7 @@
 //! Network flows on this host. The kernel counts them anyway, so reading them costs nothing while
 //! nobody asks.
 
+mod backends;
 pub mod ended;
 pub mod ipfix;
 pub mod lines;
@@ -31,6 +32,7 @@ use weft_model::owner::{Addresses, Owner, Via};
 use weft_model::view::View;
 use weft_model::{Label, Proto, ServiceName};
 
+use backends::Backends;
 use ended::Ended;
 use map::watch::Watch;
 
@@ -63,9 +65,25 @@ impl Flows {
         };
 
         let tcp = self.connections().await?;
-        let udp = self.datagrams().await?;
+        let tracked = self.without_sockets().await?;
         let all = Addresses::of(&view);
-        Ok(with_ended(&all, rows(&all, &tcp, &udp), &ended))
+        Ok(with_ended(&all, rows(&all, &tcp, &tracked), &ended))
+    }
+
+    /// UDP flows, and the TCP connections that only pass through this host.
+    async fn without_sockets(&self) -> Result<Vec<Tracked>, ApiError> {
+        let view = self.core.current_view()?;
+        let mut flows = self.datagrams().await?;
+        if view
+            .balanced()
+            .any(|service| service.spec.published().next().is_some())
+        {
+            let netns = self.weft_netns.clone();
+            let reading = spawn_blocking(move || netns.flows(Proto::Tcp).unwrap_or_default());
+            let tcp = reading.await.map_err(anyhow::Error::from)?;
+            flows.extend(tcp.into_iter().filter(|flow| flow.passes_through(&view)));
+        }
+        Ok(flows)
     }
 
     /// UDP flows.
@@ -174,7 +192,8 @@ pub(crate) fn with_ended(
 
 /// Rows for traffic within the cluster. A connection between two containers of this host has two
 /// ends here, but gets one row.
-pub fn rows(all: &Addresses, tcp: &[TcpFlow], udp: &[Tracked]) -> Vec<FlowRow> {
+pub fn rows(all: &Addresses, tcp: &[TcpFlow], tracked: &[Tracked]) -> Vec<FlowRow> {
+    let mut backends = Backends::new(all.view);
     let mut rows: BTreeMap<(SocketAddr, Via), FlowRow> = BTreeMap::new();
     let (answering, beginning): (Vec<&TcpFlow>, Vec<&TcpFlow>) =
         tcp.iter().partition(|flow| flow.is_answering);
@@ -189,17 +208,31 @@ pub fn rows(all: &Addresses, tcp: &[TcpFlow], udp: &[Tracked]) -> Vec<FlowRow> {
         if !is_cluster(all.view, flow.here.ip()) {
             continue;
         }
-        let seen = row(all, flow);
+        let seen = FlowRow {
+            backend_of: backends.services(Proto::Tcp, flow.here),
+            ..row(all, flow)
+        };
         match rows.get_mut(&client_end(flow)) {
             // The other end connected to a service, and this end is the backend.
-            Some(row) => row.to = seen.to,
+            Some(row) => {
+                row.to = seen.to;
+                row.backend_of = seen.backend_of;
+            }
             None => drop(rows.insert(client_end(flow), seen)),
         }
     }
 
-    rows.into_values()
-        .chain(udp.iter().map(|flow| datagrams(all, flow)))
-        .collect()
+    // The clients of this host's LANs have their rows already.
+    let has_row =
+        |flow: &Tracked| flow.proto == Proto::Tcp && rows.contains_key(&(flow.client, flow.via));
+    let others = tracked.iter().filter(|flow| !has_row(flow));
+    let others: Vec<FlowRow> = others
+        .map(|flow| FlowRow {
+            backend_of: backends.services(flow.proto, flow.translated_to),
+            ..tracked_row(all, flow)
+        })
+        .collect();
+    rows.into_values().chain(others).collect()
 }
 
 fn row(all: &Addresses, flow: &TcpFlow) -> FlowRow {
@@ -225,13 +258,14 @@ fn row(all: &Addresses, flow: &TcpFlow) -> FlowRow {
         received_bytes: Some(received),
         rtt_ms: (!flow.rtt.is_zero()).then_some(flow.rtt.as_secs_f64() * 1000.0),
         retransmits: Some(flow.retransmits),
+        backend_of: Vec::new(),
         ended: false,
     }
 }
 
-fn datagrams(all: &Addresses, flow: &Tracked) -> FlowRow {
+fn tracked_row(all: &Addresses, flow: &Tracked) -> FlowRow {
     FlowRow {
-        proto: Proto::Udp,
+        proto: flow.proto,
         from: client(all, flow.client.ip(), flow.via),
         from_port: flow.client.port(),
         to: server(all, flow.translated_to.ip()),
@@ -241,6 +275,7 @@ fn datagrams(all: &Addresses, flow: &Tracked) -> FlowRow {
         received_bytes: None,
         rtt_ms: None,
         retransmits: None,
+        backend_of: Vec::new(),
         ended: false,
     }
 }

@@ -21,6 +21,9 @@ pub struct FlowRow {
     /// Service that the client uses, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<ServiceName>,
+    /// Services that lead to this port of the server. Its host can't tell which one the client used.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backend_of: Vec<ServiceName>,
     /// Bytes from the client; only for TCP.
     pub sent_bytes: Option<u64>,
     /// Bytes to the client; only for TCP.

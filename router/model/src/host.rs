@@ -46,6 +46,17 @@ impl Tracked {
             .is_some_and(|phase| phase != TcpPhase::Unanswered)
     }
 
+    /// Whether it is an established connection of an outside client that this host balances to
+    /// another host. Neither end has a socket here.
+    pub fn passes_through(&self, view: &View) -> bool {
+        let backend = view.overlay_ip(self.translated_to.ip());
+        let backend = backend.and_then(|ip| view.endpoint_at(ip));
+        self.phase == Some(TcpPhase::Established)
+            && self.translated_to != self.to
+            && view.overlay_ip(self.client.ip()).is_none()
+            && backend.is_some_and(|backend| backend.node != view.me)
+    }
+
     /// Whether an end may know of no close. A policy can drop a FIN, as that of a pod whose object
     /// is deleted.
     pub fn has_unaware_end(&self) -> bool {

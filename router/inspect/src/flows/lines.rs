@@ -84,8 +84,12 @@ impl Choice {
             let node = party.node.as_ref().map(ToString::to_string);
             [Some(party.name.clone()), Some(party.ip.to_string()), node]
         });
-        let service = row.service.as_ref().map(ToString::to_string);
-        names.chain([service]).flatten().any(|name| name == *of)
+        let services = row
+            .service
+            .iter()
+            .chain(&row.backend_of)
+            .map(ToString::to_string);
+        names.flatten().chain(services).any(|name| name == *of)
     }
 }
 
@@ -229,7 +233,10 @@ fn ends(row: &FlowRow, by: By) -> Option<(String, String)> {
             let from = format!("{} {}", row.from.name, row.from_port);
             (from, format!("{} {port}", row.to.name))
         }
-        By::Service => ("all".to_owned(), row.service.as_ref()?.to_string()),
+        By::Service => (
+            "all".to_owned(),
+            row.service.as_ref().or(row.backend_of.first())?.to_string(),
+        ),
         By::Node => (host_name(&row.from), host_name(&row.to)),
     })
 }
@@ -267,6 +274,7 @@ mod tests {
             received_bytes: Some(0),
             rtt_ms: Some(f64::from(from_port)),
             retransmits: Some(1),
+            backend_of: Vec::new(),
             ended: false,
         }
     }

@@ -70,6 +70,7 @@ fn flow(all: &Addresses, unmatched: &UnmatchedFlow) -> FlowRow {
         received_bytes: None,
         rtt_ms: None,
         retransmits: None,
+        backend_of: Vec::new(),
         ended: true,
     }
 }

@@ -16,8 +16,8 @@ use super::{Flows, rows, with_ended};
 
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
-/// Interval for reading UDP flows.
-const UDP_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval for reading flows without sockets.
+const TRACKED_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Body that is sent in parts.
 pub(crate) type Lines = Channel<Bytes, Infallible>;
@@ -30,11 +30,11 @@ impl Flows {
         let interval = Duration::from_millis(request.every_ms).clamp(MIN_INTERVAL, MAX_INTERVAL);
 
         let begun = Instant::now();
-        let mut udp = self.datagrams().await?;
-        let mut udp_seen = begun;
+        let mut tracked = self.without_sockets().await?;
+        let mut tracked_seen = begun;
         let tcp = self.connections().await?;
         let view = self.core.current_view()?;
-        let mut before = Counters::at(&rows(&Addresses::of(&view), &tcp, &udp));
+        let mut before = Counters::at(&rows(&Addresses::of(&view), &tcp, &tracked));
         let mut unmatched = UnmatchedCounters::default();
         self.unmatched_since(&view, &mut unmatched).await;
 
@@ -56,11 +56,11 @@ impl Flows {
                 let ended = self.ended_during(pause, &mut last_read).await;
 
                 let begun = Instant::now();
-                // UDP flows are not counted, only listed, but reading them takes as long as
+                // Flows without sockets are only listed, but reading them takes as long as
                 // everything else.
-                if udp_seen.elapsed() >= UDP_INTERVAL {
-                    udp = self.datagrams().await.unwrap_or_default();
-                    udp_seen = begun;
+                if tracked_seen.elapsed() >= TRACKED_INTERVAL {
+                    tracked = self.without_sockets().await.unwrap_or_default();
+                    tracked_seen = begun;
                 }
                 let Ok(tcp) = self.connections().await else {
                     return;
@@ -72,7 +72,7 @@ impl Flows {
                 let unmatched = self.unmatched_since(&view, &mut unmatched).await;
                 let all = Addresses::of(&view);
                 let refused = refused_flows(&all, &unmatched.unwrap_or_default());
-                let rows = with_ended(&all, rows(&all, &tcp, &udp), &ended);
+                let rows = with_ended(&all, rows(&all, &tcp, &tracked), &ended);
                 let summed = lines(&rows, &refused, &choice, Some(&before));
                 before = Counters::at(&rows);
                 took = begun.elapsed();

@@ -203,6 +203,12 @@ impl Service {
         single.map(|ports| ports.target)
     }
 
+    /// Returns the ports of the backends.
+    pub fn targets(&self) -> impl Iterator<Item = Span> + '_ {
+        let ports = self.spec.ports.iter();
+        ports.map(|port| Span::new(port.proto, port.target, port.count))
+    }
+
     pub fn has_port_of(&self, proto: Proto) -> bool {
         self.spec.ports.iter().any(|port| port.proto == proto)
     }

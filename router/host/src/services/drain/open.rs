@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use parking_lot::Mutex;
 use weft_kernel::WeftNetns;
-use weft_model::host::{TcpPhase, Tracked};
+use weft_model::host::Tracked;
 use weft_model::objects::{Endpoint, Service, Span};
 use weft_model::view::View;
 use weft_model::{AddressPlan, Proto};
@@ -104,15 +104,7 @@ impl EnteredConnections {
             return 1;
         };
 
-        let leads_elsewhere = |flow: &&Tracked| {
-            let backend = view.overlay_ip(flow.translated_to.ip());
-            let backend = backend.and_then(|ip| view.endpoint_at(ip));
-            flow.phase == Some(TcpPhase::Established)
-                && flow.translated_to != flow.to
-                && view.overlay_ip(flow.client.ip()).is_none()
-                && backend.is_some_and(|backend| backend.node != view.me)
-        };
-        let open = flows.iter().filter(leads_elsewhere);
+        let open = flows.iter().filter(|flow| flow.passes_through(view));
         let open: BTreeSet<_> = open.map(|flow| (flow.client, flow.to)).collect();
 
         let mut entered = self.0.lock();
@@ -200,12 +192,8 @@ pub(super) fn count_forwarded(netns: &WeftNetns, endpoints: &[Forwarded]) -> usi
 }
 
 fn tcp_targets(service: &Service) -> impl Iterator<Item = u16> + '_ {
-    let ports = service.spec.ports.iter();
-    let tcp = ports.filter(|port| port.proto == Proto::Tcp);
-    tcp.flat_map(|port| {
-        let inside = Span::new(port.proto, port.target, port.count);
-        inside.first..=inside.last
-    })
+    let tcp = service.targets().filter(|span| span.proto == Proto::Tcp);
+    tcp.flat_map(|span| span.first..=span.last)
 }
 
 /// Returns the UDP ports of a container that services lead to.
@@ -214,7 +202,7 @@ pub(super) fn udp_targets<'a>(
     endpoint: &'a Endpoint,
 ) -> impl Iterator<Item = Span> {
     let services = view.balanced().filter(|service| service.selects(endpoint));
-    let ports = services.flat_map(|service| &service.spec.ports);
-    let udp = ports.filter(|port| port.proto == Proto::Udp);
-    udp.map(|port| Span::new(port.proto, port.target, port.count))
+    services
+        .flat_map(Service::targets)
+        .filter(|span| span.proto == Proto::Udp)
 }
