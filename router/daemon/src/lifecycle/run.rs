@@ -151,7 +151,7 @@ async fn live(config: UpConfig, ready: Ready) -> Result<()> {
         predecessor = Some(running);
         inheritance
     } else {
-        from_service_manager(&config.run_dir)
+        from_service_manager(&config)
     };
 
     let mut end = run_once(&config, &ready, &mut signals, inheritance, &mut predecessor).await?;

@@ -8,10 +8,12 @@ use std::time::Duration;
 use std::{fs, io};
 
 use tracing::{debug, warn};
+use weft_host::config::UpConfig;
 use weft_host::containers::names_inside::Purpose;
 use weft_host::publish::PortServer;
 use weft_host::system::service_manager::{
-    DNS_TCP, DNS_UDP, INSIDE, SHIELD, TAP, TCP, UDP4, UDP6, store_published, stored,
+    DNS_TCP, DNS_UDP, INSIDE, SHIELD, TAP, TCP, UDP4, UDP6, forget_listeners, store_published,
+    stored,
 };
 use weft_model::Proto;
 use weft_model::objects::Published;
@@ -64,8 +66,8 @@ fn inode(socket: &OwnedFd) -> Option<u64> {
     Some(nix::sys::stat::fstat(socket).ok()?.st_ino)
 }
 
-pub(super) fn from_service_manager(run_dir: &Path) -> Inheritance {
-    let published = take_listener_ports(run_dir);
+pub(super) fn from_service_manager(config: &UpConfig) -> Inheritance {
+    let published = take_listener_ports(&config.run_dir);
     let mut found = Inheritance::default();
     let carrier = &mut found.carrier;
 
@@ -97,5 +99,14 @@ pub(super) fn from_service_manager(run_dir: &Path) -> Inheritance {
             }
         }
     }
+
+    // If this start fails, nothing would accept their clients.
+    if !found.placeholders.is_empty() {
+        forget_listeners();
+    }
+    // The carrier gets its port, also if that was published before.
+    found
+        .placeholders
+        .retain(|place, _| Some(place.port) != config.options.tcp_port);
     found
 }

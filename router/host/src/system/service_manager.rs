@@ -69,12 +69,17 @@ pub fn store_carrier(descriptors: &Descriptors) {
     }
 }
 
-/// Stores the listener of a published port until the next [`store_carrier`].
+/// Stores the listener of a published port until [`forget_listeners`].
 ///
 /// It has the name of the carrier's listeners, because every version removes those at its start. Under
 /// a name of its own, it would keep the port from a version before 0.7.0.
 pub fn store_published(listener: &OwnedFd) {
     store(TCP, &[listener]);
+}
+
+/// Removes the stored TCP listeners of published ports and of the carrier.
+pub fn forget_listeners() {
+    remove(TCP);
 }
 
 /// Stores the name server's sockets, replacing earlier ones.

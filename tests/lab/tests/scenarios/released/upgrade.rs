@@ -74,4 +74,9 @@ fn listeners_that_systemd_keeps_leave_their_ports_to_0_6_0() {
 
     server.sh("systemctl stop weft").ok();
     assert!(ask().fails_with(1).contains("refused"));
+
+    // The carrier can take a port whose listener was stored.
+    server.sh("systemctl start weft").ok();
+    server.write("/etc/weft/weft.toml", "tcp-port = 8080\n");
+    server.sh("systemctl restart weft").ok();
 }
