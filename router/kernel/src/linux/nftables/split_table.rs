@@ -63,7 +63,7 @@ fn chain(hook: &str, rules: &str) -> String {
 }
 
 /// Splits the commands between lines.
-fn parts(mut commands: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn parts(mut commands: &str) -> impl Iterator<Item = &str> {
     std::iter::from_fn(move || {
         let lines = commands.split_inclusive('\n');
         let ends = lines.scan(0, |end, line| {

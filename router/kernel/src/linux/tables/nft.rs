@@ -57,20 +57,35 @@ impl<'a> Where<'a> {
 
 /// Replaces the table `inet weft` in one transaction.
 pub fn apply(place: Where<'_>, wanted: &Table) -> Result<()> {
-    let wanted = &place.run(|| with_remembered(wanted.clone()))?;
-    let mut commands = split_table::reopening();
-    commands += &replacing(&format!("inet {NFT_TABLE}"), wanted);
-    table::shrink_new(&Table::default(), wanted, &mut commands);
-
     let closed = match place {
         Where::Host(_) => split_table::closed_host,
         Where::Netns(_) => split_table::closed_netns,
     };
-    place.run(|| match feed(&commands) {
-        Err(error) if error.is_too_long() => split_table::put(&closed(), wanted),
-        other => other,
+    place.run(|| -> std::result::Result<(), NftError> {
+        let filled = with_remembered(wanted.clone());
+        if filled != *wanted && replace(&filled).is_ok() {
+            return Ok(());
+        }
+
+        // Remembered elements must neither fail the table nor prolong the blocking of a split one.
+        match replace(wanted) {
+            Err(error) if error.is_too_long() => split_table::put(&closed(), wanted)?,
+            other => other?,
+        }
+        let elements = table::commands(wanted, &filled).unwrap_or_default();
+        if let Err(error) = split_table::parts(&elements).try_for_each(feed) {
+            warn!(%error, "can't restore all remembered clients");
+        }
+        Ok(())
     })??;
     Ok(())
+}
+
+fn replace(wanted: &Table) -> std::result::Result<(), NftError> {
+    let mut commands = split_table::reopening();
+    commands += &replacing(&format!("inet {NFT_TABLE}"), wanted);
+    table::shrink_new(&Table::default(), wanted, &mut commands);
+    feed(&commands)
 }
 
 /// Adds the elements that its [`SetKind::Remembered`] sets have in the calling thread's namespace.
