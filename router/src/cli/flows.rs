@@ -134,12 +134,17 @@ fn table(lines: &[Line]) -> String {
         let rtt = line
             .rtt_ms
             .map_or("-".to_owned(), |ms| format!("{ms:.1} ms"));
+        // Only flows with a TCP socket on this host have their bytes counted.
+        let bytes = |count| match (count, line.rtt_ms) {
+            (0, None) => "-".to_owned(),
+            _ => show::bytes(count),
+        };
         let mut cells = vec![
             line.from.clone(),
             line.to.clone(),
             line.connections.to_string(),
-            show::bytes(line.sent_bytes),
-            show::bytes(line.received_bytes),
+            bytes(line.sent_bytes),
+            bytes(line.received_bytes),
             rtt,
             line.retransmits.to_string(),
         ];
