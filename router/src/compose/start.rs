@@ -160,7 +160,9 @@ impl<'a> Start<'a> {
 
         let lasting = plan.lasting();
         exposed.retain(|name, _| lasting.contains(name) || request.on_bridges.contains(name));
-        let notes = exposed.into_values().flatten();
+        let count = |name: &str| self.update().wanted_count(name);
+        let uneven = vips::uneven_replicas(self.model, &state, &lasting, count);
+        let notes = exposed.into_values().flatten().chain(uneven);
         for note in notes.chain(missed_restarts(self.model, &state, &lasting)) {
             eprintln!("weft: note: {note}");
         }

@@ -221,7 +221,7 @@ impl<'a> Update<'a> {
         })
     }
 
-    fn wanted_count(&self, name: &str) -> usize {
+    pub(super) fn wanted_count(&self, name: &str) -> usize {
         let source = &self.model.services[name].source;
         let in_file = source["deploy"]["replicas"]
             .as_u64()
