@@ -2,16 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use weft_model::Proto;
 use weft_model::host::{BackendAddr, LocalFacts};
-use weft_model::objects::{Endpoint, ForwardedPorts, NetworkView, Service};
+use weft_model::objects::{
+    Abilities, Condition, Endpoint, ForwardedPorts, NetworkView, Scheduler, Service,
+};
 use weft_model::view::{BackendPort, View};
 
 use crate::frontend::Frontend;
 use crate::scheduler::{self, Pool, Schedule};
 use crate::shares;
+use crate::slow_start::{Moment, SlowStart};
 
 /// The backends of a [`Frontend`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,7 +24,9 @@ pub struct Balance {
     pub target: u16,
     /// Backends sorted by address, with their shares.
     pub shares: Vec<(Ipv4Addr, u16)>,
+    pub scheduler: Scheduler,
     pub schedule: Schedule,
+    pub(crate) slow_start: Option<SlowStart>,
     /// How long a client returns to the same backend. `None` without session affinity.
     pub affinity_secs: Option<u32>,
     /// With affinity: all backends whose clients are remembered, also those of silent hosts.
@@ -42,6 +48,12 @@ impl Balance {
         self.shares.iter().map(|(ip, _)| *ip)
     }
 
+    pub(crate) fn is_chosen(&self, backend: Ipv4Addr) -> bool {
+        self.shares
+            .binary_search_by_key(&backend, |(ip, _)| *ip)
+            .is_ok()
+    }
+
     /// Returns the chosen backends and those on standby.
     pub(crate) fn candidates(&self) -> impl Iterator<Item = Ipv4Addr> + '_ {
         self.chosen().chain(self.standby.iter().copied())
@@ -54,6 +66,8 @@ pub(crate) struct Balancer<'a> {
     pub(crate) view: &'a View,
     pub(crate) local: &'a LocalFacts,
     pub(crate) service: &'a Service,
+    /// `None` in a daemon's first plan.
+    pub(crate) now: Option<Moment>,
 }
 
 impl Balancer<'_> {
@@ -94,16 +108,38 @@ impl Balancer<'_> {
             view,
             local,
             service,
+            now,
         } = self;
         let is_refusing = |endpoint: &Endpoint| {
             let backend = BackendAddr::new(endpoint.ip, target);
             port == BackendPort::Tcp(target) && local.retries.refusing.contains(&backend)
         };
         let backends = view.backends_at(service, port, is_refusing);
-        let shares = shares::shares(view, local, service, &backends.chosen);
+        let mut shares = shares::shares(view, local, service, &backends.chosen);
         if shares.is_empty() {
             return None;
         }
+
+        let selected = view.selected(service);
+        let settings = service.scheduling(&selected);
+        // A moment of silence or one refusal does not make a backend new. Nor does a closed port
+        // other than this one keep it from getting warm.
+        let is_warming = |e: &&Endpoint| match view.health_of(service, e).result.condition {
+            Condition::Ready => true,
+            Condition::Failing => backends.chosen.contains(e) && !view.listeners(e).lacks(target),
+            _ => false,
+        };
+        let slow_start = settings.slow_start_secs.map(|secs| {
+            let ready = selected.iter().copied().filter(is_warming);
+            let before = known.and_then(|known| known.slow_start.as_ref());
+            SlowStart::apply(
+                &mut shares,
+                ready,
+                Duration::from_secs(secs.into()),
+                before,
+                now,
+            )
+        });
 
         let has_share = |e: &&&Endpoint| shares.binary_search_by_key(&e.ip, |(ip, _)| *ip).is_ok();
         let all = backends.chosen.iter().chain(&backends.standby);
@@ -113,22 +149,39 @@ impl Balancer<'_> {
             .filter(|e| port == BackendPort::Udp && view.is_finishing(e));
 
         let affinity_secs = service.affinity_secs();
+        let scheduler = match settings.scheduler.unwrap_or_default() {
+            // Older hosts have only the Maglev table, and all hosts must choose alike.
+            Scheduler::Hash
+                if affinity_secs.is_some() && view.all_understand(Abilities::SCHEDULERS) =>
+            {
+                Scheduler::Source
+            }
+            scheduler => scheduler,
+        };
         let with_same_table = known.filter(|known| {
-            known.shares == shares && known.affinity_secs.is_some() == affinity_secs.is_some()
+            known.shares == shares
+                && known.scheduler == scheduler
+                && known.affinity_secs.is_some() == affinity_secs.is_some()
         });
         let schedule = match with_same_table {
             Some(known) => known.schedule.clone(),
-            None => scheduler::hash::schedule(Pool {
-                at,
-                shares: &shares,
-                has_affinity: affinity_secs.is_some(),
-            }),
+            None => scheduler::schedule(
+                scheduler,
+                Pool {
+                    host: view.me,
+                    at,
+                    shares: &shares,
+                    has_affinity: affinity_secs.is_some(),
+                },
+            ),
         };
-        let remembered = affinity_secs.iter().flat_map(|_| view.selected(service));
+        let remembered = affinity_secs.iter().flat_map(|_| &selected);
         Some(Balance {
             remembered: remembered.map(|e| e.ip).collect(),
             target,
+            scheduler,
             schedule,
+            slow_start,
             affinity_secs,
             finishing: finishing.map(|e| e.ip).collect(),
             standby: standby.map(|e| e.ip).collect(),

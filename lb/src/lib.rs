@@ -22,6 +22,7 @@ mod render;
 mod retry;
 mod scheduler;
 mod shares;
+mod slow_start;
 mod sources;
 mod stale;
 
@@ -29,14 +30,18 @@ pub use balance::Balance;
 pub use destinations::Destinations;
 pub use frontend::Frontend;
 pub use plan::{LbPlan, PreviousPlan, next_plan, plan};
+pub use render::counters::{COUNTED_CONNECTIONS, COUNTED_REFUSALS, MAX_COUNTED};
 pub use render::host::host_fragment;
 pub use render::netns::{
     ASKS_HOST, ASKS_VIP, PUBLISHED_RANGES, PUBLISHED4, PUBLISHED6, netns_fragment,
 };
 pub use render::retry::REFUSED;
 pub use render::service_map;
+pub use render::turns::{CatchUps, host_catch_ups, netns_catch_ups};
 pub use retry::RetryPlan;
 pub use scheduler::hash::CONNECTION_HASH;
+pub use scheduler::least_connections::{CatchUp, Gaps, Load};
 pub use scheduler::{Pick, Schedule};
+pub use slow_start::Moment;
 pub use sources::{Sources, Target};
 pub use stale::{CurrentRules, may_move_flows};

@@ -5,8 +5,10 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+use std::time::Instant;
 
 use weft_model::host::{LocalFacts, Publishing};
+use weft_model::nftables::Family;
 use weft_model::objects::{
     ForwardedPorts, Liveness, Published, PublishedAt, Service, ServiceKey, Span,
 };
@@ -17,6 +19,9 @@ use weft_model::{AddressPlan, NodeId, PeerNumber, Proto};
 use crate::balance::{Balance, Balancer};
 use crate::frontend::Frontend;
 use crate::retry::RetryPlan;
+use crate::scheduler::Pick;
+use crate::scheduler::hash::CONNECTION_HASH;
+use crate::slow_start::Moment;
 use crate::sources::{self, Sources, Target};
 
 /// Maximum number of published ports that the host translates directly to containers. Each has its
@@ -41,7 +46,7 @@ pub struct LbPlan {
     /// Ports that are closed at one address, although they are published at all addresses.
     pub exceptions: BTreeSet<Published>,
     /// Frontends for which the host translates clients from outside directly to its own containers,
-    /// if the hash selects one of them.
+    /// if the scheduler selects one of them.
     pub direct: BTreeSet<Frontend>,
     pub publishing: Publishing,
     /// Published ports whose IPv6 clients the daemon relays. The caller sets them, because they
@@ -56,6 +61,8 @@ pub struct LbPlan {
     pub targets: BTreeSet<Target>,
     pub sources: Sources,
     pub retry: RetryPlan,
+    /// When a slow start needs the next plan.
+    pub deadline: Option<Instant>,
 }
 
 /// Returns the published ports at each address of the host. A port published at one address takes
@@ -90,6 +97,8 @@ pub struct PreviousPlan<'a> {
     pub plan: &'a LbPlan,
     pub view: &'a View,
     pub local: &'a LocalFacts,
+    /// The time of the next plan.
+    pub now: Moment,
 }
 
 impl PreviousPlan<'_> {
@@ -104,7 +113,7 @@ impl PreviousPlan<'_> {
         let same_host = self.local.host_addrs == local.host_addrs
             && self.local.own_networks == local.own_networks
             && self.local.retries.refusing == local.retries.refusing;
-        same_view && same_host
+        same_view && same_host && !self.plan.is_due(self.now.instant)
     }
 }
 
@@ -127,11 +136,15 @@ pub fn next_plan(view: &View, local: &LocalFacts, last: Option<PreviousPlan>) ->
         ipv6: local.ipv6,
         peers: peers(view),
         vxlan: vxlan(view),
-        direct: if local.forwards_directly {
+        direct: if local.forwards_directly && !local.publishing.relayed {
             direct(&services, &published, &here)
         } else {
             BTreeSet::new()
         },
+        deadline: services
+            .values()
+            .filter_map(|one| one.slow_start.as_ref()?.next_step)
+            .min(),
         retry: RetryPlan::of(&services, &local.retries.watched),
         services,
         published,
@@ -169,6 +182,38 @@ fn vxlan(view: &View) -> Option<BTreeMap<[u8; 6], PeerNumber>> {
 }
 
 impl LbPlan {
+    pub fn is_due(&self, now: Instant) -> bool {
+        self.deadline.is_some_and(|deadline| deadline <= now)
+    }
+
+    /// Returns the TCP ports of this host's containers that outside clients of this host reach
+    /// through a VIP, in at least one IP version.
+    pub fn indirect_targets(&self) -> BTreeSet<(Ipv4Addr, u16)> {
+        let mut targets = BTreeSet::new();
+        for at in self.published.values().filter(|at| at.proto == Proto::Tcp) {
+            if let Some(balance) = self.services.get(at)
+                && !self.is_direct(at, Family::V6)
+            {
+                // With a hash, a backend on standby becomes direct again when it is chosen.
+                let is_in_turn = balance.schedule.pick == Pick::InTurn;
+                let used = balance
+                    .candidates()
+                    .filter(|ip| is_in_turn || balance.is_chosen(*ip));
+                let here = used.filter(|ip| self.local.contains(ip));
+                targets.extend(here.map(|ip| (ip, balance.target)));
+            }
+        }
+        targets
+    }
+
+    /// Whether the frontend is in [`Self::direct`] for this IP version. If the host takes the turns
+    /// of its own backends, the VIP must skip them. It can't for IPv6, because relayed clients look
+    /// the same there, and have not passed the host's rule.
+    pub(crate) fn is_direct(&self, at: &Frontend, family: Family) -> bool {
+        self.direct.contains(at)
+            && (family == Family::V4 || self.services[at].schedule.pick != Pick::InTurn)
+    }
+
     /// Whether ports are published at this address of the host.
     pub fn serves_at(&self, ip: IpAddr) -> bool {
         let at = self.publishing.at.as_ref();
@@ -177,7 +222,7 @@ impl LbPlan {
 
     /// Returns the frontends in the kernel's service table, with the port of their backends and
     /// their Maglev table. All others have their own chains
-    /// ([`netns_fragment`](crate::netns_fragment)): those with session affinity, and port ranges.
+    /// ([`netns_fragment`](crate::netns_fragment)): those with another scheduler, affinity or a port range.
     pub fn in_service_table(&self) -> BTreeMap<ServiceKey, (u16, Arc<[Ipv4Addr]>)> {
         let services = self.services.iter();
         let looked_up = services.filter(|(at, balance)| !has_chain(at, balance));
@@ -243,6 +288,11 @@ impl LbPlan {
 
 /// Whether the frontend has its own chains.
 pub(crate) fn has_chain(at: &Frontend, balance: &Balance) -> bool {
+    needs_netns(at, balance) || balance.schedule.pick != Pick::Hash(CONNECTION_HASH)
+}
+
+/// Whether only weft's namespace has the rules and sets to choose a backend.
+fn needs_netns(at: &Frontend, balance: &Balance) -> bool {
     at.is_range() || balance.affinity_secs.is_some() || balance.clients.is_some()
 }
 
@@ -360,6 +410,7 @@ fn add(
         view,
         local,
         service,
+        now: last.map(|last| last.now),
     };
     for forwarded in forwarded_ports(service) {
         let at = frontend(service, forwarded);
@@ -399,7 +450,7 @@ fn direct(
     for at in published.values() {
         if at.proto == Proto::Tcp
             && let Some(balance) = services.get(at)
-            && !has_chain(at, balance)
+            && !needs_netns(at, balance)
             && balance.shares.iter().any(|(ip, _)| here.contains(ip))
         {
             found.insert(*at);

@@ -2,12 +2,14 @@
 //! (hashes, concatenated keys).
 
 mod affinity;
+pub(crate) mod counters;
 pub(crate) mod host;
 pub(crate) mod netns;
 mod relay;
 pub(crate) mod retry;
 mod slots;
 mod sources;
+pub(crate) mod turns;
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -81,6 +83,7 @@ fn dnat(to: IpAddr, proto: Proto, port: Option<u16>) -> String {
     }
 }
 
+/// Returns the name of the chain that sends a connection to one backend.
 fn backend_chain(at: &Frontend, backend: Ipv4Addr) -> String {
     format!("{}_to_{}", name(at), underscored(backend))
 }
@@ -88,4 +91,10 @@ fn backend_chain(at: &Frontend, backend: Ipv4Addr) -> String {
 fn underscored(ip: Ipv4Addr) -> String {
     let [a, b, c, d] = ip.octets();
     format!("{a}_{b}_{c}_{d}")
+}
+
+/// Returns rules that translate to an address in each IP version, and to `port` if given.
+fn dnat_rules(plan: &LbPlan, ip: Ipv4Addr, proto: Proto, port: Option<u16>) -> Vec<String> {
+    let rules = families(plan).map(|family| dnat(family.address(&plan.plan, ip), proto, port));
+    rules.collect()
 }

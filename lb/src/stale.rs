@@ -99,9 +99,8 @@ impl<'a> CurrentRules<'a> {
         match self.frontend(flow.proto, flow.to) {
             None => is_balanced && self.is_ours(flow.to.ip()) && !self.awaits_backend(flow),
             Some((balance, target)) => {
-                let is_backend = translated_to.is_some_and(|ip| {
-                    balance.chosen().any(|chosen| chosen == ip) || balance.finishing.contains(&ip)
-                });
+                let is_backend = translated_to
+                    .is_some_and(|ip| balance.is_chosen(ip) || balance.finishing.contains(&ip));
                 !is_backend || target != flow.translated_to.port()
             }
         }

@@ -86,6 +86,13 @@ fn local(view: &View) -> LocalFacts {
     }
 }
 
+fn moment(instant: Instant) -> Moment {
+    Moment {
+        instant,
+        wall: weft_model::WallMicros(0),
+    }
+}
+
 fn published(port: u16) -> Published {
     Published::one(Proto::Tcp, None, port)
 }
@@ -190,6 +197,7 @@ fn an_incremental_plan_equals_a_complete_one() {
             plan: &last,
             view: one,
             local: &here,
+            now: moment(Instant::now()),
         };
         assert_eq!(next_plan(next, &there, Some(made)), plan(next, &there));
     }
@@ -333,4 +341,52 @@ fn a_peer_has_one_number_for_its_macs_on_both_carriers() {
     assert!(both.contains(
         "ip saddr != 10.32.0.0/12 iifname { \"wu0\", \"wx0\", \"wx6\" } ct original zone set"
     ));
+}
+
+#[test]
+fn slow_start_raises_the_share_in_steps_and_ends_on_time() {
+    let mut view = view();
+    let web = &mut Arc::make_mut(&mut view.services[1]).spec;
+    web.scheduling.get_or_insert_default().slow_start_secs = Some(30);
+    let local = local(&view);
+    let mut before = view.clone();
+    let mut current = plan(&before, &local);
+    assert_eq!(current.deadline, None);
+
+    view.endpoints
+        .push(endpoint(3, EndpointKind::Container, "web", 13));
+    let begun = Instant::now();
+    let mut now = begun;
+    let mut percents = Vec::new();
+    loop {
+        let last = PreviousPlan {
+            plan: &current,
+            view: &before,
+            local: &local,
+            now: moment(now),
+        };
+        current = next_plan(&view, &local, Some(last));
+        before = view.clone();
+        let shares = &current.services.values().next().unwrap().shares;
+        percents.push(100 * shares[2].1 / shares[0].1);
+        let Some(deadline) = current.deadline else {
+            break;
+        };
+        now = deadline;
+    }
+    assert_eq!(percents, [10, 20, 30, 40, 50, 60, 70, 80, 90, 100]);
+    assert_eq!((now - begun).as_millis(), 30_000);
+
+    for liveness in [Liveness::Silent, Liveness::Alive] {
+        view.members[2].liveness = liveness;
+        let last = PreviousPlan {
+            plan: &current,
+            view: &before,
+            local: &local,
+            now: moment(now),
+        };
+        current = next_plan(&view, &local, Some(last));
+        before = view.clone();
+        assert_eq!(current.deadline, None, "silence does not make it new");
+    }
 }

@@ -11,7 +11,8 @@ use weft_model::objects::Published;
 use weft_model::rules;
 
 use super::{
-    chain_suffix, dnat, families, relay, retry, skip_exceptions, slots, sources, to_ports,
+    chain_suffix, counters, dnat_rules, families, relay, retry, skip_exceptions, slots, sources,
+    to_ports, turns,
 };
 use crate::frontend::Frontend;
 use crate::plan::LbPlan;
@@ -50,6 +51,7 @@ pub fn host_fragment(plan: &LbPlan) -> Table {
     rules.extend(relay::ipv6_clients(plan, &elsewhere, &mut table));
     published(plan, &mut table, &mut rules);
     retry::on_host(plan, &mut table);
+    counters::on_host(plan, &mut table);
 
     let hook = "nat hook prerouting priority dstnat";
     table.base_chain("lb_nat", hook, Policy::Accept, rules);
@@ -169,7 +171,8 @@ fn published(plan: &LbPlan, table: &mut Table, rules: &mut Vec<String>) {
     for front in groups.with_own_chain {
         let port = (!front.is_range()).then_some(front.port);
         let to_vip = dnat_rules(plan, front.vip, front.proto, port);
-        table.chain(chain_to(front), rules![direct(plan, front), to_vip]);
+        let rules = rules![direct(plan, front, table), to_vip];
+        table.chain(chain_to(front), rules);
     }
 
     for family @ Family { version, addr, .. } in families(plan) {
@@ -193,10 +196,8 @@ fn published(plan: &LbPlan, table: &mut Table, rules: &mut Vec<String>) {
     for front in groups.with_direct_chain {
         // For connections that the hash assigns to other hosts.
         let rest = chain_to_port(front.proto, front.port);
-        table.chain(
-            chain_here(front),
-            rules![direct(plan, front), "goto {rest}"],
-        );
+        let rules = rules![direct(plan, front, table), "goto {rest}"];
+        table.chain(chain_here(front), rules);
     }
 
     for (family, at) in families(plan).zip([groups.at_ipv4, groups.at_ipv6]) {
@@ -254,7 +255,7 @@ fn chain_to_port(proto: Proto, port: u16) -> String {
 
 /// Returns rules that translate to the container that the VIP would select, if it is on this host.
 /// Slots of other hosts are not in the map and match nothing.
-fn direct(plan: &LbPlan, front: &Frontend) -> Vec<String> {
+fn direct(plan: &LbPlan, front: &Frontend, table: &mut Table) -> Vec<String> {
     if !plan.direct.contains(front) {
         return Vec::new();
     }
@@ -262,17 +263,11 @@ fn direct(plan: &LbPlan, front: &Frontend) -> Vec<String> {
         return Vec::new();
     };
 
-    let target = balance.target;
-    if let [(only, _)] = balance.shares[..] {
-        return dnat_rules(plan, only, front.proto, Some(target));
+    match (balance.schedule.pick, &balance.shares[..]) {
+        (Pick::InTurn, _) => turns::on_host(plan, front, balance, table),
+        (Pick::Hash(_), [(only, _)]) => dnat_rules(plan, *only, front.proto, Some(balance.target)),
+        (Pick::Hash(hash), _) => {
+            slots::translate(plan, front, balance, hash, |ip| plan.local.contains(&ip))
+        }
     }
-
-    let Pick::Hash(hash) = balance.schedule.pick;
-    slots::translate(plan, front, balance, hash, |ip| plan.local.contains(&ip))
-}
-
-/// Returns rules that translate to an address in each IP version, and to `port` if given.
-fn dnat_rules(plan: &LbPlan, ip: Ipv4Addr, proto: Proto, port: Option<u16>) -> Vec<String> {
-    let rules = families(plan).map(|family| dnat(family.address(&plan.plan, ip), proto, port));
-    rules.collect()
 }

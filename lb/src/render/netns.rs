@@ -15,6 +15,7 @@
 //!    because it has no backend. Otherwise they would end silently in the range's blackhole route.
 //! 5. `lb_forward` and `lb_output` (filter - 5) catch refusals of backends that have an alternative
 //!    (`retry.rs`).
+//!    `lb_count_refused` and `lb_count_sent` only count (`counters.rs`).
 //! 6. `lb_hairpin` (postrouting srcnat, 100) changes the source address of a backend that reaches
 //!    itself. The chain exists even if it is empty: at this hook, the kernel also assigns a new
 //!    source port if two connections collide. It does not see connections on the fast path, so
@@ -33,7 +34,10 @@ use weft_model::nftables::{Family, Policy, SetKind, Table, anonymous};
 use weft_model::objects::Span;
 use weft_model::rules;
 
-use super::{affinity, families, name, retry, slots, sources, to_ports};
+use super::{
+    affinity, backend_chain, counters, dnat_rules, families, name, retry, slots, sources, to_ports,
+    turns,
+};
 use crate::balance::Balance;
 use crate::frontend::Frontend;
 use crate::plan::{LbPlan, has_chain, published_at};
@@ -66,6 +70,7 @@ pub fn netns_fragment(plan: &LbPlan) -> Table {
     nat(plan, &mut table);
     unserved(plan, &mut table);
     retry::in_netns(plan, &mut table);
+    counters::in_netns(plan, &mut table);
     hairpin(plan, &mut table);
     table
 }
@@ -201,12 +206,32 @@ fn balance_chain(plan: &LbPlan, at: &Frontend, balance: &Balance, table: &mut Ta
         rules.push(format!("tcp dport {port} goto {}", name(&single)));
     }
 
-    let Pick::Hash(hash) = balance.schedule.pick;
-    rules.extend(match balance.affinity_secs {
-        Some(secs) => affinity::balance_rules(plan, at, balance, secs, table),
-        None => slots::translate(plan, at, balance, hash, |_| true),
+    rules.extend(affinity::recall(plan, at, balance));
+    rules.extend(match balance.schedule.pick {
+        Pick::Hash(hash) if balance.affinity_secs.is_none() => {
+            slots::translate(plan, at, balance, hash, |_| true)
+        }
+        Pick::Hash(hash) => {
+            backend_chains(plan, at, balance, table);
+            slots::dispatch(plan, at, &balance.schedule.slots, hash)
+        }
+        Pick::InTurn => {
+            backend_chains(plan, at, balance, table);
+            turns::in_netns(plan, at, balance, table)
+        }
     });
     table.chain(name(at), rules);
+}
+
+fn backend_chains(plan: &LbPlan, at: &Frontend, balance: &Balance, table: &mut Table) {
+    let port = (!at.is_range()).then_some(balance.target);
+    for backend in balance.chosen() {
+        let rules = rules![
+            affinity::remember(plan, at, balance, backend),
+            dnat_rules(plan, backend, at.proto, port)
+        ];
+        table.chain(backend_chain(at, backend), rules);
+    }
 }
 
 /// Returns the rules that look up a packet's destination in a verdict map. They match the protocol
@@ -297,7 +322,8 @@ fn twins(plan: &LbPlan, family: Family) -> Vec<String> {
 
     // A repeated SYN can come through the VIP to a container that the host reaches directly. The
     // fast path would take its replies for those of an earlier connection from the same port.
-    let balances = plan.direct.iter().filter_map(|at| plan.services.get(at));
+    let frontends = plan.direct.iter().filter(|at| plan.is_direct(at, family));
+    let balances = frontends.filter_map(|at| plan.services.get(at));
     let direct = balances.flat_map(|balance| {
         let local = balance.chosen().filter(|ip| plan.local.contains(ip));
         local.map(move |ip| format!("{} . {}", family.address(&plan.plan, ip), balance.target))

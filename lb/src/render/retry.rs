@@ -13,6 +13,8 @@ use crate::retry::ALL_PORTS;
 /// Sets of `address . port` of the backends that have refused a connection, for IPv4 and IPv6. The
 /// daemon removes the elements that it has read.
 pub const REFUSED: [&str; 2] = ["lb_refused4", "lb_refused6"];
+/// Only the reset for a SYN has this flag and number (RFC 9293 §3.10.7.1).
+pub(super) const IS_REFUSAL: &str = "tcp flags & (rst | ack) == rst | ack tcp sequence 0";
 /// Maximum number of elements of each dynamic set.
 const MAX_REFUSED: u32 = 1024;
 /// Without a daemon, the backend stays in the rules. Its refusals are then dropped only for this
@@ -48,11 +50,10 @@ fn catch_refusals(
         return;
     }
 
-    // Only the reset for a SYN has this flag and number (RFC 9293 §3.10.7.1). A policy refuses
-    // with another ICMP code, which must reach the client.
+    // A policy refuses with another ICMP code, which must reach the client.
     let rules = rules![
         "ct status assured accept",
-        "tcp flags & (rst | ack) == rst | ack tcp sequence 0 goto lb_refusal",
+        "{IS_REFUSAL} goto lb_refusal",
         "icmp type destination-unreachable icmp code host-unreachable goto lb_vanished",
         "icmpv6 type destination-unreachable icmpv6 code {{ no-route, addr-unreachable }} goto \
          lb_vanished",

@@ -17,7 +17,7 @@ pub(super) const CLIENT_HASH: PacketHash = PacketHash {
     seed: SEED,
 };
 
-pub(crate) fn schedule(pool: Pool<'_>) -> Schedule {
+pub(super) fn schedule(pool: Pool<'_>) -> Schedule {
     let service = u64::from(pool.at.vip.to_bits()) << 32;
     let port = u64::from(pool.at.proto == Proto::Udp) << 16 | u64::from(pool.at.port);
     let (hash, identity) = match pool.has_affinity {

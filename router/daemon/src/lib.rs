@@ -55,6 +55,7 @@ struct Daemon {
     docker: Arc<DockerState>,
     docker_api: Arc<weft_host::docker_api::DockerApi>,
     entered: Arc<weft_host::services::EnteredConnections>,
+    counters: Arc<weft_host::services::connections::Counters>,
     names: name_server::NameServerState,
     names_inside: Arc<NamesInside>,
     ports: Arc<tokio::sync::Mutex<PortServer>>,

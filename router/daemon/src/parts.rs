@@ -76,6 +76,7 @@ impl Daemon {
     pub(crate) fn services(&self) -> Services {
         Services {
             docker_api: self.docker_api.clone(),
+            counters: self.counters.clone(),
             entered: self.entered.clone(),
             core: self.core.clone(),
             kernel: self.kernel.clone(),

@@ -9,8 +9,8 @@ use weft_model::carrier::{Carrier, VxlanView, Why};
 use weft_model::control::{FastPathCounters, PathRow, PeerRow};
 use weft_model::layout::{peer_mac, vxlan_mac};
 use weft_model::objects::{
-    BackendRow, Condition, DETAILS_LABEL, Endpoint, EndpointRow, HealthState, NameRow, NetworkRow,
-    NetworkView, NodeRow, SERVICE_TAG_LABEL, Service, ServiceRow, WEFT_PREFIX,
+    Abilities, BackendRow, Condition, DETAILS_LABEL, Endpoint, EndpointRow, HealthState, NameRow,
+    NetworkRow, NetworkView, NodeRow, SERVICE_TAG_LABEL, Service, ServiceRow, WEFT_PREFIX,
 };
 use weft_model::path::Path;
 use weft_model::underlay::{Offload, OffloadState, UnderlayAddr};
@@ -153,17 +153,28 @@ pub fn service_row(view: &View, down: &Down, service: &Service) -> ServiceRow {
         backends = view.internal_backends(service, |_| true);
     }
 
+    let selected = view.selected(service);
+    let scheduling = service.scheduling(&selected);
+    let older = scheduling
+        .needs_support()
+        .then(|| view.lacking(Abilities::SCHEDULERS));
     ServiceRow {
         spec: service.spec.clone(),
         vip: service.vip,
         vip6: view.plan.v6(service.vip),
         backends: backends.iter().map(|endpoint| endpoint.ip).collect(),
-        states: view
-            .selected(service)
+        states: selected
             .into_iter()
             .map(|endpoint| backend_row(view, service, endpoint))
             .chain(lost)
             .collect(),
+        scheduling_in_force: scheduling,
+        hashing_hosts: older
+            .into_iter()
+            .flatten()
+            .map(|member| member.name.clone())
+            .collect(),
+        uncounted_hosts: BTreeMap::new(),
         conflicts: ports_held(view, [service], |_| true)
             .into_iter()
             .map(|warning| warning.to_string())
@@ -184,6 +195,7 @@ fn backend_row(view: &View, service: &Service, endpoint: &Endpoint) -> BackendRo
         lost: false,
         for_secs: since.map(|since| now.saturating_sub(since)),
         last_failure: result.why,
+        connections: None,
     }
 }
 

@@ -1,9 +1,11 @@
 //! Services on this host: published ports, balancing, health checks and names.
 
 pub mod commands;
+pub mod connections;
 pub mod declared;
 mod drain;
 pub mod health;
+pub mod least_connections;
 pub mod listeners;
 pub mod objects;
 mod proxies;
@@ -29,5 +31,6 @@ pub struct Services {
     pub containers: Arc<Containers>,
     pub publisher: Publisher,
     pub docker_api: Arc<crate::docker_api::DockerApi>,
+    pub counters: Arc<connections::Counters>,
     pub entered: Arc<EnteredConnections>,
 }

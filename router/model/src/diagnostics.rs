@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde::{Deserialize, Serialize};
 
 use crate::control::{Subject, Warning};
-use crate::objects::Rule;
+use crate::objects::{BackendPorts, Rule};
 use crate::ports::rows::HostRow;
 use crate::reach::Traffic;
 use crate::wire;
@@ -112,6 +112,11 @@ pub enum Question {
         /// All containers of the host if absent.
         endpoint: Option<EndpointId>,
     },
+    /// Open connections of that host's backends. The answer has a number or `null` for each.
+    Load { backends: Vec<BackendPorts> },
+    /// Connections that the host has balanced. The answer has a [`Sent`](crate::objects::Sent) for
+    /// each backend.
+    Sent { backends: Vec<BackendPorts> },
     /// Connections of that host's containers that no policy rule allows. The answer is the next few
     /// [`UnmatchedRow`](crate::objects::UnmatchedRow)s.
     #[serde(rename = "unruled")]

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::admissions::declared_clients;
 use crate::objects::{
-    ALLOW_FROM_LABEL, CHECK_LABEL, Check, CheckError, Details, Endpoint, FULL_NAMES_LABEL,
-    LOCAL_PORTS_LABEL, Labels, MAX_WEIGHT, POD_LABEL, PORTS_LABEL, PUBLISH_LABEL, PortError,
-    QualifiedName, REPLICATED_LABEL, RuleError, SERVICE_LABEL, SHARE_MOUNTS_LABEL, Selector,
-    WEFT_PREFIX, WEIGHT_LABEL, common_labels, is_declared, read_allow_from, read_declared_ports,
+    ALLOW_FROM_LABEL, Abilities, CHECK_LABEL, Check, CheckError, Details, Endpoint,
+    FULL_NAMES_LABEL, LOCAL_PORTS_LABEL, Labels, MAX_WEIGHT, POD_LABEL, PORTS_LABEL, PUBLISH_LABEL,
+    PortError, QualifiedName, REPLICATED_LABEL, RuleError, SCHEDULER_LABEL, SERVICE_LABEL,
+    SHARE_MOUNTS_LABEL, SLOW_START_LABEL, Scheduling, SchedulingError, Selector, WEFT_PREFIX,
+    WEIGHT_LABEL, common_labels, is_declared, parse_slow_start, read_allow_from,
+    read_declared_ports,
 };
 use crate::view::View;
 use crate::{Label, NameError, ServiceName};
@@ -35,6 +37,16 @@ enum NoEffect {
     Name(#[from] NameError),
     #[error("a weight is a number from 0 to {MAX_WEIGHT}")]
     Weight,
+    #[error(transparent)]
+    Scheduling(#[from] SchedulingError),
+    #[error(
+        "clients reach the container only by name; give it a published port, a service or endpoint_mode: vip"
+    )]
+    NotBalanced,
+    #[error("the service or a newer replica has another setting")]
+    Overruled,
+    #[error("weft is too old for it on {0}; it works on the other hosts")]
+    OlderHosts(String),
     #[error("the container has no port to check; name one in the label weft.ports")]
     CheckWithoutPort,
     #[error("this host may not publish services or ports")]
@@ -195,6 +207,17 @@ impl Labelled<'_> {
                 Ok(0..=MAX_WEIGHT) => Ok(()),
                 _ => Err(NoEffect::Weight),
             },
+            SCHEDULER_LABEL => self.check_scheduling(Scheduling {
+                scheduler: Some(value.parse()?),
+                slow_start_secs: None,
+            }),
+            SLOW_START_LABEL => {
+                self.endpoint.declaration().scheduling.check()?;
+                self.check_scheduling(Scheduling {
+                    scheduler: None,
+                    slow_start_secs: Some(parse_slow_start(value)?),
+                })
+            }
             CHECK_LABEL => {
                 value.parse::<Check>()?;
                 require(uses_ports || !is_in_record, NoEffect::CheckWithoutPort)
@@ -229,6 +252,34 @@ impl Labelled<'_> {
             FULL_NAMES_LABEL | LOCAL_PORTS_LABEL if self.endpoint.is_pod() => Ok(()),
             _ => Err(NoEffect::Unknown),
         }
+    }
+
+    fn check_scheduling(&self, label: Scheduling) -> Result<(), NoEffect> {
+        let Self { view, endpoint, .. } = self;
+        // A lack of room and a spare copy have warnings of their own.
+        if endpoint.declaration().scheduling.is_empty() || endpoint.is_spare {
+            return Ok(());
+        }
+
+        let mut services = view.balanced().filter(|s| s.selects(endpoint)).peekable();
+        if services.peek().is_none() {
+            // A declared service follows in a moment.
+            return require(endpoint.declared_service().is_some(), NoEffect::NotBalanced);
+        }
+        let mut in_force = services.map(|service| service.scheduling(&view.selected(service)));
+        require(
+            in_force.any(|one| label.or(one) == one),
+            NoEffect::Overruled,
+        )?;
+
+        let older: Vec<&str> = view
+            .lacking(Abilities::SCHEDULERS)
+            .map(|member| member.name.as_str())
+            .collect();
+        require(
+            older.is_empty() || !label.needs_support(),
+            NoEffect::OlderHosts(older.join(", ")),
+        )
     }
 
     fn check_aliases(&self, value: &str) -> Result<(), NoEffect> {
@@ -316,6 +367,9 @@ mod tests {
             (ALLOW_FROM_LABEL, "web:http", "\"http\" is no port"),
             (ALLOW_FROM_LABEL, &"web,".repeat(200), "shorten them"),
             (WEIGHT_LABEL, "heavy", "a number"),
+            (SCHEDULER_LABEL, "fair", "round-robin"),
+            (SCHEDULER_LABEL, "rr", "only by name"),
+            (SLOW_START_LABEL, "30", "such as 30s"),
             (CHECK_LABEL, "htp:/", "htp"),
             (CHECK_LABEL, "tcp", "no port to check"),
             (SERVICE_LABEL, "web", "has no port"),

@@ -408,6 +408,7 @@ fn service_command(command: ServiceCommand, client: &Client) -> anyhow::Result<(
             let row: ServiceRow = client.post("/v1/services", &spec)?;
             show::data(args.json.json, &row, show::service);
             print_notes(&row.spec, client);
+            service::note_hashing_hosts(&row);
             service::warn_of_missing_versions(&row, client);
             note_older_nodes(&spec, client);
         }
@@ -416,7 +417,10 @@ fn service_command(command: ServiceCommand, client: &Client) -> anyhow::Result<(
             show::data(json.json, &rows, |rows| show::services(rows));
         }
         ServiceCommand::Inspect { name, json } => {
-            show::data(json.json, &find_service(client, &name)?, show::service);
+            let mut row = find_service(client, &name)?;
+            service::add_connections(&mut row, client);
+            show::data(json.json, &row, show::service);
+            service::note_hashing_hosts(&row);
         }
         ServiceCommand::Update(args) => {
             let present = find_service(client, &args.name)?;
@@ -424,7 +428,9 @@ fn service_command(command: ServiceCommand, client: &Client) -> anyhow::Result<(
             let row: ServiceRow = client.put(&format!("/v1/services/{}", args.name), &next)?;
             show::data(args.json.json, &row, show::service);
             print_notes(&row.spec, client);
+            service::note_hashing_hosts(&row);
             service::warn_of_missing_versions(&row, client);
+            service::note_project_scheduling(&row.spec);
             service::note_closed_ports(&present.spec, &args);
             note_older_nodes(&next, client);
         }

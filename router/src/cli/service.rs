@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use anyhow::{Context, bail};
 use weft_host::config::quoted;
 use weft_host::external::missing_version;
+use weft_host::warning::project::joined;
 use weft_model::NodeId;
 use weft_model::control::Warning;
 use weft_model::objects::{
-    ALLOW_FROM_LABEL, Check, Choice, ContainerPorts, Endpoint, EndpointRow, HealthCheck,
-    LIMIT_MULTICAST_LABEL, Labels, Limits, NodeRow, PUBLISH_LABEL, Published, QualifiedName,
-    ServicePort, ServiceRow, ServiceSpec, Span, WhenUnready, publish_at, write_container_ports,
+    ALLOW_FROM_LABEL, Check, Choice, ConnectionReport, ContainerPorts, Endpoint, EndpointRow,
+    HealthCheck, LIMIT_MULTICAST_LABEL, Labels, Limits, NodeRow, PUBLISH_LABEL, Published,
+    QualifiedName, Scheduling, ServicePort, ServiceRow, ServiceSpec, Span, WhenUnready, publish_at,
+    write_container_ports,
 };
 
 use super::{ChoiceArgs, EndpointArgs, HealthArgs, ServiceArgs, ServiceUpdateArgs, label_file};
@@ -68,6 +70,13 @@ impl ChoiceArgs {
         self.affinity.is_some() || self.prefer.is_some() || !self.weights.is_empty()
     }
 
+    fn scheduling(&self) -> Scheduling {
+        Scheduling {
+            scheduler: self.scheduler,
+            slow_start_secs: self.slow_start,
+        }
+    }
+
     /// Applies the flags to the present choice of backends.
     fn over(&self, present: Option<Choice>) -> Choice {
         let present = present.unwrap_or_default();
@@ -103,6 +112,7 @@ pub(crate) fn created(args: &ServiceArgs) -> anyhow::Result<ServiceSpec> {
         when_unready: when_unready(&args.health, health.is_some())?,
         health,
         choice: args.choice.is_given().then(|| args.choice.over(None)),
+        scheduling: Some(args.choice.scheduling()).filter(|given| !given.is_empty()),
         proxy_protocol: args.proxy_protocol.then_some(true),
         publish_from: Some(args.publish_from.clone()).filter(|sources| !sources.is_empty()),
         ..ServiceSpec::new(args.name.clone(), ports)
@@ -124,6 +134,9 @@ pub(crate) fn updated(
         && !args.no_health
         && args.health.when_unready.is_none()
         && !args.choice.is_given()
+        && args.choice.scheduling().is_empty()
+        && !args.no_scheduler
+        && !args.no_slow_start
         && !args.no_affinity
         && !args.no_weight
         && !args.proxy_protocol
@@ -137,7 +150,8 @@ pub(crate) fn updated(
             "nothing to change: give --port, --publish, --publish-add, --publish-rm, \
              --no-publish, --publish-from, --no-publish-from, --select, --no-select, --health, \
              --no-health, --when-unready, --affinity, --no-affinity, --prefer, --weight, \
-             --no-weight, --proxy-protocol, --no-proxy-protocol or --description"
+             --no-weight, --scheduler, --no-scheduler, --slow-start, --no-slow-start, \
+             --proxy-protocol, --no-proxy-protocol or --description"
         );
     }
 
@@ -176,6 +190,7 @@ pub(crate) fn updated(
         choice.weights.clear();
     }
     next.choice = Some(choice);
+    next.scheduling = updated_scheduling(next.scheduling, args);
 
     if args.proxy_protocol || args.no_proxy_protocol {
         next.proxy_protocol = Some(args.proxy_protocol);
@@ -184,6 +199,15 @@ pub(crate) fn updated(
         next.description.clone_from(&args.description);
     }
     Ok(next)
+}
+
+/// Returns `None` for a service that neither has nor gets such settings, because daemons before
+/// 0.7.0 refuse the field.
+fn updated_scheduling(present: Option<Scheduling>, args: &ServiceUpdateArgs) -> Option<Scheduling> {
+    let mut next = args.choice.scheduling().or(present.unwrap_or_default());
+    next.scheduler.take_if(|_| args.no_scheduler);
+    next.slow_start_secs.take_if(|_| args.no_slow_start);
+    (present.is_some() || !next.is_empty()).then_some(next)
 }
 
 /// Applies the flags for ports and published ports.
@@ -406,6 +430,47 @@ pub(super) fn note_shared_names(client: &Client, is_selected: impl Fn(&str) -> b
             eprintln!("weft: note: {}", note.text);
         }
     }
+}
+
+/// Names the hosts that ignore the scheduler or the slow start.
+pub(super) fn note_hashing_hosts(row: &ServiceRow) {
+    if !row.hashing_hosts.is_empty() {
+        eprintln!(
+            "weft: note: {} is balanced by hash, without a slow start, on {} until weft is \
+             upgraded there",
+            row.spec.name,
+            joined(&row.hashing_hosts)
+        );
+    }
+}
+
+pub(super) fn note_project_scheduling(spec: &ServiceSpec) {
+    if spec.project_vip().is_some() && spec.scheduling.is_some() {
+        eprintln!(
+            "weft: note: this affects only the virtual IP, and ends with the project; for its \
+             published ports too, use the labels weft.scheduler and weft.slow-start"
+        );
+    }
+}
+
+/// Adds the numbers of all hosts to the backends.
+pub(super) fn add_connections(row: &mut ServiceRow, client: &Client) {
+    let report: ConnectionReport = match client.get(&format!("/v1/backends?name={}", row.spec.name))
+    {
+        Ok(report) => report,
+        // Daemons before 0.7.0 don't count.
+        Err(error) if error.is_unknown_path() => return,
+        Err(error) => return eprintln!("weft: warning: can't count the connections: {error}"),
+    };
+
+    for state in &mut row.states {
+        let counted = report
+            .backends
+            .iter()
+            .find(|backend| backend.id == state.id);
+        state.connections = counted.map(|backend| backend.connections);
+    }
+    row.uncounted_hosts = report.silent;
 }
 
 /// Warns of backends that lack an IP version in which the service is published.

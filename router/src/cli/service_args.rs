@@ -6,8 +6,8 @@ use clap::{Args, Subcommand};
 use ipnet::IpNet;
 use weft_host::config::typed::{self, TimeError};
 use weft_model::objects::{
-    Check, ContainerPorts, Labels, MAX_WEIGHT, Prefer, Published, QualifiedName, ServicePort,
-    WhenUnready, parse_ports,
+    Check, ContainerPorts, Labels, MAX_WEIGHT, Prefer, Published, QualifiedName, Scheduler,
+    ServicePort, WhenUnready, parse_ports, parse_slow_start,
 };
 use weft_model::{Label, NameError, ServiceName};
 
@@ -58,6 +58,7 @@ Examples:
                                                              connections
   weft service create db --port 5432 --health http:/primary --health-port 8008 --when-unready \
   refuse    only the leader
+  weft service create db --port 5432 --scheduler least-connections    for long connections
   weft service create shop --port 80 --affinity 30m          a client stays with its backend
   weft service create db --port 5432 --prefer local          those of the client's own host come \
                                                              first
@@ -131,6 +132,15 @@ pub(crate) struct HealthArgs {
 /// Distribution of connections to backends.
 #[derive(Debug, Args)]
 pub(crate) struct ChoiceArgs {
+    /// How a new connection gets its backend: hash, round-robin, least-connections (counted over all
+    /// hosts) or source (by the client's address). IPVS's names rr, wrr, lc, wlc, sh and mh work too
+    /// [default: the backends' label weft.scheduler, or hash]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) scheduler: Option<Scheduler>,
+    /// Raise the share of a newly ready backend from a tenth to its full weight during this time
+    /// [default: the backends' label weft.slow-start, or 0]
+    #[arg(long, value_name = "TIME", value_parser = parse_slow_start)]
+    pub(crate) slow_start: Option<u32>,
     /// Send a client to the same backend while that is ready, until this time after its last new
     /// connection
     #[arg(long, value_name = "TIME", value_parser = parse_affinity)]
@@ -203,6 +213,12 @@ pub(crate) struct ServiceUpdateArgs {
     pub(crate) health: HealthArgs,
     #[command(flatten)]
     pub(crate) choice: ChoiceArgs,
+    /// Reset the scheduler to its default
+    #[arg(long, conflicts_with = "scheduler")]
+    pub(crate) no_scheduler: bool,
+    /// Reset the slow start to its default
+    #[arg(long, conflicts_with = "slow_start")]
+    pub(crate) no_slow_start: bool,
     /// Disable affinity
     #[arg(long, conflicts_with = "affinity")]
     pub(crate) no_affinity: bool,

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use weft_model::objects::{
-    BackendRow, Choice, Condition, Drained, DrainedRow, HealthCheck, Prefer, QualifiedName,
-    ServiceRow, Span, WhenUnready,
+    BackendRow, Choice, Condition, Connections, Drained, DrainedRow, HealthCheck, Prefer,
+    QualifiedName, Scheduler, ServiceRow, Span, WhenUnready,
 };
 
 use super::{duration, facts, list, table};
@@ -101,7 +101,49 @@ fn backend(row: &BackendRow) -> String {
         since.unwrap_or_default(),
         why.unwrap_or_default()
     );
-    format!("  {:<17}{about}\n", row.ip)
+    let counts = row
+        .connections
+        .map(|one| format!("{:19}{}\n", "", connections(one)));
+    format!("  {:<17}{about}\n{}", row.ip, counts.unwrap_or_default())
+}
+
+fn connections(Connections { open, sent }: Connections) -> String {
+    let open = open.map_or("open unknown".to_owned(), |count| format!("{count} open"));
+    format!(
+        "connections: {open}, {} total, {} refused",
+        sent.total, sent.refused
+    )
+}
+
+fn scheduling(row: &ServiceRow) -> String {
+    let own = row.spec.scheduling.unwrap_or_default();
+    let origin = |is_own| if is_own { "" } else { " (from a label)" };
+
+    let mut lines = Vec::new();
+    if let Some(scheduler) = row.scheduling_in_force.scheduler {
+        let mut used = row
+            .states
+            .iter()
+            .filter(|one| row.backends.contains(&one.ip));
+        let lacks_count =
+            used.any(|one| one.connections.is_some_and(|counts| counts.open.is_none()));
+        let fallback = match scheduler {
+            Scheduler::LeastConnections if lacks_count => "; round robin while a count is unknown",
+            _ => "",
+        };
+        lines.push((
+            "scheduler",
+            format!("{scheduler}{}{fallback}", origin(own.scheduler.is_some())),
+        ));
+    }
+    if let Some(secs) = row.scheduling_in_force.slow_start_secs {
+        let time = humantime::format_duration(Duration::from_secs(secs.into()));
+        lines.push((
+            "slow start",
+            format!("{time}{}", origin(own.slow_start_secs.is_some())),
+        ));
+    }
+    facts(&lines)
 }
 
 /// Formats a health check, such as `http:/ready every 5 s`.
@@ -181,6 +223,7 @@ pub(crate) fn service(row: &ServiceRow) -> String {
             text += &facts(&[("when unready", text_when_unready.to_owned())]);
         }
     }
+    text += &scheduling(row);
     if let Some(choice) = &row.spec.choice {
         text += &chosen(choice);
     }
@@ -192,6 +235,9 @@ pub(crate) fn service(row: &ServiceRow) -> String {
         text += &facts(&[("description", description.clone())]);
     }
 
+    for (host, why) in &row.uncounted_hosts {
+        text += &format!("note: the totals lack the connections through {host}: {why}\n");
+    }
     for conflict in &row.conflicts {
         text += &format!("warning: {conflict}\n");
     }

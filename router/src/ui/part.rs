@@ -13,6 +13,7 @@ pub(super) enum Part {
     Warnings,
     Map,
     Ports,
+    Backends,
     Policy,
 }
 
@@ -22,6 +23,7 @@ impl Part {
             Self::Warnings => client.get_recent("/v1/status/cluster"),
             Self::Map => client.get_recent("/v1/map"),
             Self::Ports => client.get_recent("/v1/ports"),
+            Self::Backends => client.get_recent("/v1/backends"),
             Self::Policy => policy(client),
         }
     }

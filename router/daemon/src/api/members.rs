@@ -40,6 +40,18 @@ impl Daemon {
                 let open = self.services().open_for_member(endpoint).await;
                 Ok(open.map_err(|error| error.0)?)
             }
+            Question::Load { backends } => {
+                let _slot = SLOTS.acquire().await?;
+                Ok(serde_json::to_vec(
+                    &self.services().open_here(backends).await?,
+                )?)
+            }
+            Question::Sent { backends } => {
+                let _slot = SLOTS.acquire().await?;
+                Ok(serde_json::to_vec(
+                    &self.services().sent_from_here(backends).await?,
+                )?)
+            }
             Question::Unmatched { after } => {
                 Ok(self.policy().unmatched_for_member(after.as_ref()).await)
             }

@@ -30,7 +30,7 @@ use weft_host::publish::is_here;
 use weft_host::reconcile::unmatched::UnmatchedRows;
 use weft_host::warning::DaemonWarning;
 use weft_model::control::{DnsCounters, PeerRow, Status};
-use weft_model::objects::{Liveness, NetworkRow, ServiceRow};
+use weft_model::objects::{ConnectionReport, Liveness, NetworkRow, ServiceRow};
 use weft_model::ports::PortTable;
 use weft_model::waits::Usage;
 
@@ -138,6 +138,10 @@ async fn render(daemon: &Daemon) -> Result<String, ApiError> {
     of_questions(weft, status.questions);
     of_peers(weft, &daemon.peers().rows().await?);
     of_services(weft, &daemon.service_rows()?);
+    match daemon.services().own_connections().await {
+        Ok(report) => of_backends(weft, &report),
+        Err(error) => warn!(error = %error.0, "the metrics lack the connections of backends"),
+    }
 
     let publishing = daemon.publisher().publishing().await;
     let view = daemon.core.current_view()?;
@@ -398,6 +402,45 @@ fn backend_labels(service: &ServiceRow, state: &str) -> Labels {
         ("service", service.spec.name.to_string()),
         ("state", state.to_owned()),
     ]
+}
+
+fn of_backends(registry: &mut Registry, report: &ConnectionReport) {
+    let open = gauges(
+        registry,
+        "backend_open_connections",
+        "Open connections of a backend on this host",
+    );
+    let total = counters(
+        registry,
+        "backend_connections",
+        "Connections that this host has sent to a backend",
+    );
+    let refused = counters(
+        registry,
+        "backend_refusals",
+        "Connections from this host that a backend has refused",
+    );
+    let omitted = gauges(
+        registry,
+        "backends_omitted",
+        "Backends beyond the limit of series",
+    );
+
+    omitted
+        .get_or_create(&Labels::new())
+        .set(report.omitted as f64);
+    for backend in &report.backends {
+        let labels = vec![
+            ("backend", backend.name.to_string()),
+            ("address", backend.ip.to_string()),
+        ];
+        if let Some(count) = backend.connections.open {
+            open.get_or_create(&labels).set(count as f64);
+        }
+        let sent = backend.connections.sent;
+        total.get_or_create(&labels).inc_by(sent.total);
+        refused.get_or_create(&labels).inc_by(sent.refused);
+    }
 }
 
 fn of_published_ports(registry: &mut Registry, table: &PortTable<'_>) {

@@ -144,6 +144,7 @@ fn router(daemon: Arc<Daemon>) -> Router {
         )
         .route("/v1/tap", post(tap))
         .route("/v1/events", get(stored_events).post(events))
+        .route("/v1/backends", get(backends))
         .route("/v1/services", get(services).post(create_service))
         .route(
             "/v1/services/{name}",
@@ -282,6 +283,15 @@ async fn services(daemon: Shared, RawQuery(query): RawQuery) -> Answer {
         Some(name) => daemon.services_called(&label(name)?)?,
         None => daemon.service_rows()?,
     })
+}
+
+/// Returns the connections of all services' backends, or of one service's with `?name=NAME`.
+async fn backends(daemon: Shared, RawQuery(query): RawQuery) -> Answer {
+    let name = query
+        .as_deref()
+        .and_then(|query| query.strip_prefix("name="));
+    let name = name.map(label).transpose()?;
+    json(daemon.services().cluster_connections(name).await?)
 }
 
 async fn names(daemon: Shared) -> Answer {

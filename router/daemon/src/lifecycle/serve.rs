@@ -26,7 +26,7 @@ use weft_host::publish::proxied;
 use weft_host::reconcile::host_facts::{addresses, docker_bridge, underlay};
 use weft_host::reconcile::pace::ViewPasses;
 use weft_host::reconcile::vxlan;
-use weft_host::services::{declared, health, listeners, stopping};
+use weft_host::services::{connections, declared, health, least_connections, listeners, stopping};
 use weft_host::system::deadlines::Deadline;
 use weft_host::system::service_manager;
 use weft_host::system::signals::Signals;
@@ -219,6 +219,8 @@ fn spawn_cluster_tasks(
         daemon.weft_netns.path(),
     ));
     tasks.spawn(listeners::watch(daemon.services()));
+    tasks.spawn(connections::watch(daemon.services()));
+    tasks.spawn(least_connections::watch(daemon.services()));
     tasks.spawn(stopping::watch(daemon.services()));
     tasks.spawn(multicast::watch(daemon.multicast.clone(), group_frames));
 

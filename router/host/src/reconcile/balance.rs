@@ -1,18 +1,24 @@
 //! Balancing rules of this host for both namespaces. They are rebuilt only after a change: with a
 //! thousand services, this takes longer than all the rest of a pass.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Instant;
 
 use weft_kernel::{Backend, Forwarded, RelaySocket};
-use weft_lb::{LbPlan, PreviousPlan, host_fragment, netns_fragment, service_map};
+use weft_lb::{Frontend, LbPlan, Moment, PreviousPlan, host_fragment, netns_fragment, service_map};
 use weft_model::Proto;
 use weft_model::host::LocalFacts;
 use weft_model::nftables::Table;
-use weft_model::objects::{Published, Span};
+use weft_model::objects::{Published, Scheduler, Span};
 use weft_model::service_map::ServiceMap;
 use weft_model::view::View;
+
+use crate::core_thread::Clock;
+
+/// The frontends with the scheduler `least-connections`.
+pub(crate) type CountedFrontends = BTreeMap<Frontend, Arc<weft_lb::Balance>>;
 
 /// The current plan and its rules.
 pub(crate) struct Balance {
@@ -84,6 +90,15 @@ impl Balance {
         found
     }
 
+    /// A single backend needs no counts.
+    pub(super) fn counted(&self) -> CountedFrontends {
+        let frontends = self.plan.services.iter();
+        frontends
+            .filter(|(_, one)| one.scheduler == Scheduler::LeastConnections && one.shares.len() > 1)
+            .map(|(at, one)| (*at, one.clone()))
+            .collect()
+    }
+
     /// Leaves the IPv6 clients of these ports to the daemon.
     pub(super) fn relay_ipv6(&mut self, ports: &BTreeSet<Span>) {
         if self.plan.relayed_ipv6.iter().flatten().ne(ports) {
@@ -95,8 +110,18 @@ impl Balance {
 
     /// Returns the plan for a view. `last` is reused if nothing has changed.
     pub(crate) fn of(view: &Arc<View>, facts: LocalFacts, last: Option<Self>) -> Self {
+        let now = Moment {
+            instant: Instant::now(),
+            wall: Clock::wall(),
+        };
         let last = match last {
-            Some(last) if Arc::ptr_eq(&last.view, view) && last.facts == facts => return last,
+            Some(last)
+                if Arc::ptr_eq(&last.view, view)
+                    && last.facts == facts
+                    && !last.plan.is_due(now.instant) =>
+            {
+                return last;
+            }
             outdated => outdated,
         };
 
@@ -104,6 +129,7 @@ impl Balance {
             plan: &last.plan,
             view: &last.view,
             local: &last.facts,
+            now,
         });
         let plan = weft_lb::next_plan(view, &facts, before);
         let moves = last

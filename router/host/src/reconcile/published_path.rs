@@ -43,6 +43,7 @@ impl PublishedPathState {
             ipv6: balance.ipv6,
             veths: veths.map(|veth| (veth_name(&veth.id), veth.ip)).collect(),
             limited: facts.limits.keys().map(veth_name).collect(),
+            indirect: balance.indirect_targets(),
             targets: if balance.publishing.relayed
                 || facts.kube_proxy
                 || !facts.externals.is_empty()

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{debug, warn};
 use weft_kernel::nft::Where;
-use weft_kernel::{Host, RefusalSets, WeftNetns};
+use weft_kernel::{BackendSets, Host, WeftNetns};
 use weft_lb::LbPlan;
 use weft_model::EndpointId;
 use weft_model::host::BackendAddr;
@@ -45,8 +45,8 @@ impl Refusals {
         on_change: impl Fn(BTreeSet<BackendAddr>) + Send + 'static,
     ) -> anyhow::Result<Self> {
         let sets = [
-            RefusalSets::open(Where::Netns(netns))?,
-            RefusalSets::open(Where::Host(host))?,
+            BackendSets::open(Where::Netns(netns))?,
+            BackendSets::open(Where::Host(host))?,
         ];
         let (is_needed, updates) = channel();
         std::thread::Builder::new()
@@ -77,7 +77,7 @@ impl Refusals {
 }
 
 fn watch(
-    sets: &[RefusalSets],
+    sets: &[BackendSets],
     core: &Core,
     updates: &Receiver<bool>,
     on_change: impl Fn(BTreeSet<BackendAddr>),
@@ -117,7 +117,7 @@ fn watch(
     }
 }
 
-fn read(sets: &[RefusalSets], view: &View) -> std::io::Result<Vec<BackendAddr>> {
+fn read(sets: &[BackendSets], view: &View) -> std::io::Result<Vec<BackendAddr>> {
     let mut refused = Vec::new();
     for namespace in sets {
         for name in weft_lb::REFUSED {

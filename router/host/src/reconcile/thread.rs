@@ -23,6 +23,7 @@ use weft_kernel::{
     Rules, ServiceTable, UnmatchedFlow, WeftNetns, address_overlaps, filter, nft, plan_host,
     plan_netns,
 };
+use weft_lb::{CatchUps, host_catch_ups, netns_catch_ups};
 use weft_model::host::{BackendAddr, LocalFacts, Publishing, Tracked};
 use weft_model::isolation::Isolation;
 use weft_model::layout::VXLAN_PORT;
@@ -33,7 +34,7 @@ use weft_model::view::View;
 use weft_model::waits::Usage;
 use weft_model::{EndpointId, Label, Proto};
 
-use super::balance::Balance;
+use super::balance::{Balance, CountedFrontends};
 use super::bandwidth::BandwidthLimits;
 use super::connection_limits::{ConnectionLimits, OpenConnections};
 use super::fast_path::FastPathState;
@@ -91,6 +92,7 @@ pub struct LocalInputs {
     pub(crate) leaving: BTreeSet<EndpointId>,
     /// A container has ended, and other hosts can't learn that until the disk has stored it.
     pub(crate) refuses_ended: bool,
+    pub(crate) catch_ups: CatchUps,
     containers: SharedNamespaces,
     /// Endpoints of this host that have ended with open connections since the last pass.
     departures: Departures,
@@ -110,6 +112,7 @@ pub struct Kernel {
     pub relayed_ipv6: RelayedPorts,
     /// Backends that have just refused a connection.
     pub(crate) refusing: watch::Sender<BTreeSet<BackendAddr>>,
+    pub(crate) counted: watch::Sender<CountedFrontends>,
 }
 
 /// Results of the last pass.
@@ -169,6 +172,7 @@ impl Kernel {
             names_applied: Arc::default(),
             relayed_ipv6: RelayedPorts::default(),
             refusing: watch::Sender::default(),
+            counted: watch::Sender::default(),
         };
 
         let ipv6 = weft_kernel::ipv6_available();
@@ -196,6 +200,7 @@ impl Kernel {
             ipv6,
             own_networks: Vec::new(),
             balance: None,
+            catch_ups: CatchUps::new(),
             isolation: IsolationTables::default(),
             routed: Routed::default(),
             bandwidth: BandwidthLimits::default(),
@@ -373,6 +378,7 @@ struct Worker {
     /// Networks in which the host itself has addresses, as of the last pass.
     own_networks: Vec<IpNet>,
     balance: Option<Balance>,
+    catch_ups: CatchUps,
     isolation: IsolationTables,
     routed: Routed,
     flows: Flows,
@@ -429,6 +435,13 @@ impl Worker {
                 resync_interval(view.members.len(), view.own_endpoints().count())
             });
             next = Instant::now() + resync_pause(interval, begun.elapsed());
+            if let Some(step) = self
+                .balance
+                .as_ref()
+                .and_then(|balance| balance.plan.deadline)
+            {
+                next = next.min(step);
+            }
             self.record_outcome(&outcome);
             let applied = &self.kernel.names_applied;
             applied.store(self.names_revision, Ordering::Release);
@@ -469,6 +482,7 @@ impl Worker {
         let refuses_ended = inputs.refuses_ended;
         let distributed = std::mem::take(&mut inputs.unmatched);
         let isolation = inputs.isolation.take();
+        self.catch_ups = std::mem::take(&mut inputs.catch_ups);
         self.container_connections = inputs.container_connections;
 
         self.vxlan.guard(&view);
@@ -476,6 +490,10 @@ impl Worker {
         let reachable = self.routed.reachable(&view);
         let mut balance = Balance::of(&reachable, facts.clone(), self.balance.take());
         self.refusals.on_plan(&balance.plan);
+        let counted = balance.counted();
+        if *self.kernel.counted.borrow() != counted {
+            self.kernel.counted.send_replace(counted);
+        }
         self.fast.prepare(&view, &facts, &balance);
         self.isolation.update(&view, &facts, isolation);
 
@@ -683,6 +701,7 @@ impl Worker {
                     &limits,
                     &ended,
                     &balance.netns_rules,
+                    &netns_catch_ups(&balance.plan, &self.catch_ups),
                     &self.isolation.netns,
                 ],
             )
@@ -723,7 +742,12 @@ impl Worker {
             .host_table
             .reconcile(
                 nft::Where::Host(&self.host),
-                &[&filter, &balance.host, &self.isolation.host],
+                &[
+                    &filter,
+                    &balance.host,
+                    &host_catch_ups(&balance.plan, &self.catch_ups),
+                    &self.isolation.host,
+                ],
             )
             .map_err(|error| Refused::at(Part::HostRules, &error));
         if self.host_table.was_changed() {

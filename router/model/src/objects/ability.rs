@@ -58,6 +58,9 @@ impl Abilities {
     pub const LISTENERS: Abilities = Abilities(1 << 21);
     /// Resolves and balances the [virtual IPs of Compose projects](super::ProjectVip).
     pub const PROJECT_VIPS: Abilities = Abilities(1 << 22);
+    /// Applies [`Scheduling`](super::Scheduling), and reports the connections of backends. Uses the
+    /// table of the scheduler `source` for affinity once all members can.
+    pub const SCHEDULERS: Abilities = Abilities(1 << 23);
     /// All abilities of this version.
     pub const OURS: Abilities = Abilities(
         Self::LONGER_VALUES.0
@@ -79,7 +82,8 @@ impl Abilities {
             | Self::MAP.0
             | Self::QUALIFIED_NAMES.0
             | Self::LISTENERS.0
-            | Self::PROJECT_VIPS.0,
+            | Self::PROJECT_VIPS.0
+            | Self::SCHEDULERS.0,
     );
 
     /// Abilities that this node announces. A simulated older version knows no sweeps or seals.

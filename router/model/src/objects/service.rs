@@ -6,11 +6,13 @@
 
 mod check;
 mod choice;
+mod connections;
 mod container_ports;
 mod declared;
 mod ports;
 mod project_vip;
 mod rules;
+mod scheduling;
 mod shared_vip;
 mod span;
 mod stored;
@@ -23,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 pub use check::{Check, CheckError, HealthCheck, WhenUnready};
 pub use choice::{Choice, MAX_WEIGHT, Prefer, WEIGHT_LABEL};
+pub use connections::{BackendConnections, BackendPorts, ConnectionReport, Connections, Sent};
 pub use container_ports::{
     ContainerPorts, LOCAL_PORTS_LABEL, PUBLISH_LABEL, published_ports_text, read_container_ports,
     write_container_ports,
@@ -41,6 +44,9 @@ pub use ports::{
 };
 pub use project_vip::ProjectVip;
 pub use rules::{MAX_DESCRIPTION, ServiceError};
+pub use scheduling::{
+    SCHEDULER_LABEL, SLOW_START_LABEL, Scheduler, Scheduling, SchedulingError, parse_slow_start,
+};
 pub use span::Span;
 pub use stored::Birth;
 pub use stored::{ServiceExtras, ServiceRecord};
@@ -86,6 +92,9 @@ pub struct ServiceSpec {
     /// unchanged; an empty list admits all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub publish_from: Option<Vec<IpNet>>,
+    /// An update without it leaves it unchanged; an empty value removes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scheduling: Option<Scheduling>,
 }
 
 impl ServiceSpec {
@@ -118,6 +127,7 @@ impl ServiceSpec {
             proxy_protocol: None,
             when_unready: None,
             publish_from: None,
+            scheduling: None,
         }
     }
 
@@ -132,7 +142,7 @@ impl ServiceSpec {
     }
 }
 
-/// How new connections are distributed.
+/// How the first release distributes new connections. [`Scheduler`] takes precedence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Method {
@@ -205,7 +215,11 @@ impl Service {
 
     /// Returns the ports of the backends.
     pub fn targets(&self) -> impl Iterator<Item = Span> + '_ {
-        let ports = self.spec.ports.iter();
+        let ports = self
+            .spec
+            .ports
+            .iter()
+            .flat_map(ServicePort::forwarded_ports);
         ports.map(|port| Span::new(port.proto, port.target, port.count))
     }
 
@@ -284,6 +298,15 @@ pub struct ServiceRow {
     pub states: Vec<BackendRow>,
     /// Hosts that can't serve a published port, each as `node: port/proto is held by owner`.
     pub conflicts: Vec<String>,
+    /// The service's own settings, together with the labels of its backends.
+    #[serde(default, skip_serializing_if = "Scheduling::is_empty")]
+    pub scheduling_in_force: Scheduling,
+    /// Hosts whose weft is too old for these settings.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hashing_hosts: Vec<Label>,
+    /// Hosts that are missing in the backends' connections, each with the reason.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub uncounted_hosts: BTreeMap<String, String>,
 }
 
 /// One backend of a service.
@@ -309,6 +332,9 @@ pub struct BackendRow {
     /// Reason of the last failed check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failure: Option<String>,
+    /// Only in `weft service inspect`, which asks all hosts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connections: Option<Connections>,
 }
 
 fn default_weight() -> u16 {

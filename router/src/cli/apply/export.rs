@@ -8,7 +8,8 @@ use weft_host::config::document;
 use weft_host::services::objects::{NetworkUse, Objects};
 use weft_model::Proto;
 use weft_model::objects::{
-    BoundName, PolicyMode, Prefer, ServicePort, ServiceSpec, Span, WhenUnready, default_network,
+    BoundName, PolicyMode, Prefer, Scheduling, ServicePort, ServiceSpec, Span, WhenUnready,
+    default_network,
 };
 
 use crate::cli::policy::file::PolicyFile;
@@ -96,6 +97,7 @@ pub(super) fn service_fields(spec: &ServiceSpec) -> Fields {
         proxy_protocol,
         when_unready,
         publish_from,
+        scheduling,
     } = spec;
     let time = |millis| string(humantime::format_duration(Duration::from_millis(millis)));
 
@@ -116,6 +118,14 @@ pub(super) fn service_fields(spec: &ServiceSpec) -> Fields {
         }
     }
 
+    if let Some(Scheduling {
+        scheduler,
+        slow_start_secs,
+    }) = scheduling
+    {
+        fields.extend(scheduler.map(|one| ("scheduler", string(one))));
+        fields.extend(slow_start_secs.map(|secs| ("slow-start", time(u64::from(secs) * 1000))));
+    }
     if let Some(choice) = choice {
         if choice.affinity_secs > 0 {
             fields.push(("affinity", time(u64::from(choice.affinity_secs) * 1000)));

@@ -10,6 +10,7 @@ use weft_model::objects::{
 use super::export::service_fields;
 use super::file::{ClusterFile, Listed};
 use crate::cli::policy;
+use crate::cli::service::note_hashing_hosts;
 use crate::client::Client;
 
 #[derive(Clone, Debug)]
@@ -34,9 +35,10 @@ impl Step {
             Self::CreateNetwork(spec) => _ = client.post::<Value>("/v1/networks", spec)?,
             Self::RemoveNetwork(name) => client.delete(&format!("/v1/networks/{name}"))?,
             Self::SetMulticast(spec) => _ = client.post::<Value>("/v1/multicast", spec)?,
-            Self::CreateService(spec) => _ = client.post::<Value>("/v1/services", spec)?,
-            Self::UpdateService { new, .. } => {
-                client.put::<Value>(&format!("/v1/services/{}", new.name), &explicit(new))?;
+            Self::CreateService(spec) => note_hashing_hosts(&client.post("/v1/services", spec)?),
+            Self::UpdateService { old, new } => {
+                let path = format!("/v1/services/{}", new.name);
+                note_hashing_hosts(&client.put(&path, &explicit(old, new))?);
             }
             Self::RemoveService(spec) => client.delete(&format!("/v1/services/{}", spec.name))?,
             Self::AddName(spec) => _ = client.post::<Value>("/v1/names", spec)?,
@@ -54,7 +56,7 @@ impl Step {
             Self::RemoveNetwork(name) => Change::RemoveNetwork(name),
             Self::SetMulticast(spec) => Change::SetMulticast(spec),
             Self::CreateService(spec) => Change::CreateService(spec),
-            Self::UpdateService { new, .. } => Change::UpdateService(explicit(&new)),
+            Self::UpdateService { old, new } => Change::UpdateService(explicit(&old, &new)),
             Self::RemoveService(spec) => Change::RemoveService(spec.name),
             Self::AddName(spec) => Change::AddName(spec),
             Self::RemoveName(spec) => Change::RemoveName(spec),
@@ -138,13 +140,17 @@ fn differences(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
 }
 
 /// An update keeps the settings that it omits, so it must state the defaults.
-fn explicit(spec: &ServiceSpec) -> ServiceSpec {
-    let mut spec = spec.clone();
+fn explicit(old: &ServiceSpec, new: &ServiceSpec) -> ServiceSpec {
+    let mut spec = new.clone();
     spec.description.get_or_insert_default();
     spec.health.get_or_insert(HealthCheck::new(Check::None));
     spec.choice.get_or_insert_default();
     spec.proxy_protocol.get_or_insert_default();
     spec.when_unready.get_or_insert_default();
     spec.publish_from.get_or_insert_default();
+    // Daemons before 0.7.0 refuse this field.
+    if old.scheduling.is_some() {
+        spec.scheduling.get_or_insert_default();
+    }
     spec
 }

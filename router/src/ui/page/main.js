@@ -18,7 +18,7 @@ const VIEWS = {
   overview: { title: 'Overview', draw: overview, part: 'warnings' },
   map: { title: 'Map', draw: mapView, part: 'map', isBrief: true, pause: mapPause },
   hosts: { title: 'Hosts', draw: hostsView, part: 'warnings' },
-  services: { title: 'Services', draw: servicesView },
+  services: { title: 'Services', draw: servicesView, part: 'backends' },
   ports: { title: 'Ports', draw: portsView, part: 'ports', isBrief: true },
   policy: { title: 'Policy', draw: policyView, part: 'policy', isBrief: true },
   events: { title: 'Events', draw: events.eventsView, isBrief: true },

@@ -1,7 +1,7 @@
 // The view of services, containers and networks.
 
 import { el } from './element.js';
-import { list } from './section.js';
+import { alert, list, missing } from './section.js';
 import { NONE, command, count, inOrder, lasts, name, portWords, table, told } from './words.js';
 
 /** Number of ready backends that are shown until the user expands the list. */
@@ -9,11 +9,18 @@ const FEW = 4;
 
 export function servicesView(page) {
   const { services, containers, networks, failed, status } = page.cluster;
-  const cards = (shown) => el('div', { class: 'cards' }, serviceCards(shown, status?.name, page.isWhole));
+  const { data, error } = page.part;
+  const counts = new Map(data?.backends.map((row) => [`${row.service} ${row.id}`, row]));
+  const cards = (shown) => el('div', { class: 'cards' }, serviceCards(shown, status?.name, page.isWhole, counts));
   return [
     list(page, 'Services', services, cards, {
       max: page.isNarrow ? 3 : 12,
       error: failed.services,
+      above: [
+        error && alert(`The numbers of connections are missing: ${error}`),
+        data?.omitted > 0 && alert(`The connections of ${count(data.omitted, 'backend')} are shown only by weft service inspect.`),
+        ...missing('Connections', data?.silent),
+      ],
       empty: ['No services. To give several containers one address: ', command('weft service create web --port 80 --publish 8080:80')],
     }),
     list(page, 'Containers', containers, containerTable, {
@@ -24,10 +31,11 @@ export function servicesView(page) {
   ];
 }
 
-/** `from`: the host for the `weft why` commands. */
-function serviceCards(services, from, isWhole) {
+/** `from`: the host for the `weft why` commands. `counts`: the connections by service and backend. */
+function serviceCards(services, from, isWhole, counts) {
   return services.map((service) => {
     const [first] = service.ports;
+    const scheduler = service.scheduling_in_force?.scheduler;
     const list = `service ${service.name}`;
     const isShort = !isWhole(list) && service.ready > FEW + 1;
     const shown = isShort ? service.backends.filter((backend) => backend.kind !== 'good').concat(
@@ -41,19 +49,26 @@ function serviceCards(services, from, isWhole) {
       el('dl', {},
         el('div', {}, el('dt', {}, 'Address'), el('dd', {}, service.vip)),
         el('div', {}, el('dt', {}, 'Ports'), el('dd', {}, service.ports.map((port) => portWords(port.port, port.count, port.proto)).join(', '))),
+        scheduler && el('div', {}, el('dt', {}, 'Scheduler'), el('dd', {}, scheduler)),
         el('div', {}, el('dt', {}, 'Published'), el('dd', {}, published(service) || 'no'))),
       el('ul', { class: 'backends' },
         service.conflicts?.map((conflict) => el('li', { 'data-key': conflict }, told('warn', conflict))),
-        shown.map(backendLine)),
+        shown.map((backend) => backendLine(backend, counts.get(`${service.name} ${backend.id}`)))),
       hidden > 0 && el('button', { type: 'button', class: 'more', 'data-all': list }, `and ${hidden} more ready ones`),
       first && from && command(`weft why ${from} ${service.name}:${first.port}${first.proto === 'udp' ? '/udp' : ''}`));
   });
 }
 
-function backendLine(backend) {
+function connections({ open, total, refused }) {
+  const number = (value) => value.toLocaleString('en');
+  return `connections: ${open === null ? 'open unknown' : `${number(open)} open`}, ${number(total)} total, ${number(refused)} refused`;
+}
+
+function backendLine(backend, counts) {
   const state = `${backend.state}${lasts(backend.for_secs)}`;
   return el('li', { 'data-key': backend.id },
     told(backend.kind, name(backend.name), ' on ', name(backend.node), ' ', el('span', { class: 'state' }, state)),
+    counts && el('p', {}, connections(counts)),
     backend.kind !== 'good' && backend.last_failure && el('p', {}, backend.last_failure));
 }
 

@@ -233,6 +233,7 @@ impl Configured {
             host: context.host.clone(),
             packets,
             disk: self.disk,
+            counters: Arc::default(),
             entered: Arc::default(),
             docker_api: Arc::new(docker_api),
             containers,

@@ -45,6 +45,8 @@ pub struct PublishedPorts {
     pub limited: BTreeSet<String>,
     /// TCP ports of containers that published ports forward to.
     pub targets: BTreeSet<(Ipv4Addr, u16)>,
+    /// The targets that this host's clients reach through a virtual IP.
+    pub indirect: BTreeSet<(Ipv4Addr, u16)>,
 }
 
 /// State of the fast path in one namespace.
@@ -63,6 +65,8 @@ struct Installed {
     known: BTreeMap<(Ipv4Addr, u16), PortTarget>,
     /// Devices to which connections may be known. `None` if an earlier process may have left some.
     reached: Option<BTreeSet<u32>>,
+    /// [`PublishedPorts::indirect`] of the last call.
+    indirect: BTreeSet<(Ipv4Addr, u16)>,
     /// Index of the host's interface, which is compiled into one of the programs.
     host_veth: u32,
     /// Configuration the programs were generated for.
@@ -133,7 +137,10 @@ impl PublishedPath {
             Some(installed) if installed.is_for(host_veth, wanted) => installed,
             outdated => {
                 drop(outdated);
-                Installed::load(host_veth, wanted.plan, wanted.ipv6)?
+                Installed {
+                    indirect: wanted.indirect.clone(),
+                    ..Installed::load(host_veth, wanted.plan, wanted.ipv6)?
+                }
             }
         };
         installed.update_targets(devices, wanted)?;
@@ -172,6 +179,7 @@ impl Installed {
             targets,
             known: BTreeMap::new(),
             reached,
+            indirect: BTreeSet::new(),
             host_veth,
             plan,
             ipv6,
@@ -230,7 +238,14 @@ impl Installed {
         let usable = devices
             .iter()
             .filter(|(veth, _)| !wanted.limited.contains(*veth));
-        let usable: BTreeSet<u32> = usable.map(|(_, device)| *device).collect();
+        let mut usable: BTreeSet<u32> = usable.map(|(_, device)| *device).collect();
+
+        // A known source port would send the replies past the translation of the virtual IP.
+        let rerouted = wanted.indirect.difference(&self.indirect);
+        for port_target in rerouted.filter_map(|at| self.known.get(at)) {
+            usable.remove(&port_target.device);
+        }
+        self.indirect.clone_from(&wanted.indirect);
 
         if !self
             .reached
@@ -245,8 +260,8 @@ impl Installed {
         }
 
         let reached = self.reached.get_or_insert_default();
-        reached.extend(self.known.values().map(|port_target| port_target.device));
         reached.retain(|device| usable.contains(device));
+        reached.extend(self.known.values().map(|port_target| port_target.device));
         Ok(())
     }
 
@@ -373,6 +388,7 @@ mod tests {
             veths: [("wv1".to_owned(), ip(1)), ("wv2".to_owned(), ip(2))].into(),
             limited: limited.iter().map(ToString::to_string).collect(),
             targets: [(ip(1), 80), (ip(2), 80)].into(),
+            indirect: BTreeSet::new(),
         };
         let connections = DEVICES.map(|(_, index)| (1 << 40 | u64::from(index)).to_ne_bytes());
         let mut entries = connections.concat();

@@ -41,6 +41,7 @@ table inet weft {
   chain probe_dnat { type nat hook prerouting priority dstnat; policy accept;
     fib daddr type local tcp dport 1 dnat ip to 10.32.0.1:1
     tcp dport 2 meta mark set jhash ip saddr . tcp sport mod 31
+    tcp dport 3 meta mark set numgen inc mod 3
   }
   chain probe_mss { type filter hook forward priority mangle; policy accept;
     tcp flags syn tcp option maxseg size set rt mtu
@@ -166,7 +167,8 @@ fn in_scratch_namespace(found_nft: bool) -> Vec<Missing> {
             what: "nf_tables with NAT, connection tracking, fib, hash and reject",
             found: error.to_string(),
             remedy: "use a kernel with CONFIG_NF_TABLES_INET and the nft_* modules (modprobe \
-                nf_tables nft_ct nft_nat nft_masq nft_fib_inet nft_hash nft_limit nft_reject_inet)",
+                nf_tables nft_ct nft_nat nft_masq nft_fib_inet nft_hash nft_numgen nft_limit \
+                nft_reject_inet)",
         });
     }
     missing

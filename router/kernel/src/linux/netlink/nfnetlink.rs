@@ -261,7 +261,17 @@ pub(crate) fn counted(
     table: &str,
     set: &str,
 ) -> io::Result<Vec<(Vec<u8>, Counted)>> {
-    let answers = list_elements(family, table, set)?;
+    counted_by(&open()?, family, table, set)
+}
+
+/// Like [`counted`], in the namespace of a socket.
+pub(crate) fn counted_by(
+    socket: &RawSocket,
+    family: TableFamily,
+    table: &str,
+    set: &str,
+) -> io::Result<Vec<(Vec<u8>, Counted)>> {
+    let answers = dump_elements(socket, family, table, set, usize::MAX)?.unwrap_or_default();
     Ok(each_element(&answers).filter_map(read_element).collect())
 }
 

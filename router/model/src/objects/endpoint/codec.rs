@@ -26,9 +26,10 @@ use crate::objects::{
     DETAILS_LABEL, ENGINE_HEALTH_LABEL, EPHEMERAL_LABEL, External, GROUPS_LABEL, Groups,
     HEALTH_LABEL, Health, HealthState, LIMIT_MULTICAST_LABEL, LOCAL_PORTS_LABEL, Labels,
     LimitError, Limits, Listeners, OutsideTarget, PORTS_LABEL, PUBLISH_LABEL, PortError, Probe,
-    PublicKey, Rate, SERVICE_LABEL, Selector, ServicePort, Span, TargetState, WEIGHT_LABEL,
-    parse_host_port, published_ports_text, read_allow_from, read_container_ports,
-    read_declared_ports, write_container_ports, write_host_ports,
+    PublicKey, Rate, SCHEDULER_LABEL, SERVICE_LABEL, SLOW_START_LABEL, Scheduling, Selector,
+    ServicePort, Span, TargetState, WEIGHT_LABEL, parse_host_port, parse_slow_start,
+    published_ports_text, read_allow_from, read_container_ports, read_declared_ports,
+    write_container_ports, write_host_ports,
 };
 use crate::underlay::{HostName, NAMES_LABEL};
 use crate::{Label, PodId};
@@ -111,6 +112,7 @@ pub(crate) struct Declaration {
     /// if their label is invalid.
     pub(crate) check_ports: Option<Vec<ServicePort>>,
     pub(crate) weight: Option<u16>,
+    pub(crate) scheduling: Scheduling,
     /// Clients that it admits, each with the ports that it may use. An invalid label admits nobody.
     pub(crate) clients: Vec<(Selector, Option<Span>)>,
 }
@@ -206,6 +208,11 @@ fn decode_declaration(labels: &Labels) -> Declaration {
         check: parse(labels, CHECK_LABEL),
         check_ports: read_declared_ports(check_ports.unwrap_or_default()).ok(),
         weight: parse(labels, WEIGHT_LABEL),
+        scheduling: Scheduling {
+            scheduler: parse(labels, SCHEDULER_LABEL),
+            slow_start_secs: text(labels, SLOW_START_LABEL)
+                .and_then(|time| parse_slow_start(time).ok()),
+        },
         clients: read_allow_from(clients).unwrap_or_default(),
     }
 }

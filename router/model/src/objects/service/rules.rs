@@ -7,7 +7,8 @@ use ipnet::IpNet;
 use super::choice::{MAX_AFFINITY_SECS, MAX_WEIGHTS};
 use super::ports::MAX_MOVED;
 use super::{
-    Check, CheckError, Choice, MAX_WEIGHT, Service, ServicePort, ServiceSpec, Span, WhenUnready,
+    Check, CheckError, Choice, MAX_WEIGHT, SchedulingError, Service, ServicePort, ServiceSpec,
+    Span, WhenUnready,
 };
 use crate::ErrorKind;
 use crate::{EndpointName, Proto, ServiceName};
@@ -72,6 +73,8 @@ pub enum ServiceError {
     /// Its health check is invalid.
     #[error(transparent)]
     Check(#[from] CheckError),
+    #[error(transparent)]
+    Scheduling(#[from] SchedulingError),
     /// The name is in use.
     #[error("service \"{0}\" exists already; change it with: weft service update {0}")]
     NameTaken(ServiceName),
@@ -132,6 +135,7 @@ impl ServiceSpec {
         if let Some(choice) = &self.choice {
             check_choice(choice)?;
         }
+        self.scheduling.unwrap_or_default().check()?;
         if self.publish_from.iter().flatten().count() > MAX_SOURCES {
             return Err(ServiceError::TooManySources);
         }
@@ -171,6 +175,7 @@ impl ServiceSpec {
         let description = self.description.or_else(|| old?.description.clone());
         let health = self.health.or_else(|| old?.health.clone());
         let choice = self.choice.or_else(|| old?.choice.clone());
+        let scheduling = self.scheduling.or_else(|| old?.scheduling);
         let proxy_protocol = self.proxy_protocol.or_else(|| old?.proxy_protocol);
         let when_unready = self.when_unready.or_else(|| old?.when_unready);
         let publish_from = self.publish_from.or_else(|| old?.publish_from.clone());
@@ -193,6 +198,7 @@ impl ServiceSpec {
             proxy_protocol: proxy_protocol.filter(|wanted| *wanted),
             when_unready: when_unready.filter(|wanted| *wanted != WhenUnready::default()),
             publish_from: publish_from.filter(|sources| !sources.is_empty()),
+            scheduling: scheduling.filter(|settings| !settings.is_empty()),
             ..self
         }
     }

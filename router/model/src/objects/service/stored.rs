@@ -8,8 +8,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Check, Choice, HealthCheck, MAX_WEIGHT, Method, Prefer, Publish, Service, ServicePort,
-    ServiceSpec, WhenUnready,
+    Check, Choice, HealthCheck, MAX_WEIGHT, Method, Prefer, Publish, Scheduling, Service,
+    ServicePort, ServiceSpec, WhenUnready,
 };
 use crate::Stamp;
 use crate::wire;
@@ -69,6 +69,7 @@ pub struct ServiceExtras {
     /// Address and prefix length of the outside clients that may use published ports. Empty for
     /// all.
     publish_from: Vec<(IpAddr, u8)>,
+    scheduling: StoredScheduling,
     /// Encoded fields of later versions, which an edit by this version keeps.
     rest: Vec<u8>,
 }
@@ -131,6 +132,34 @@ fn read_choice(stored: &StoredChoice) -> Choice {
     }
 }
 
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct StoredScheduling {
+    /// Its name. A later version's scheduler counts as none.
+    scheduler: Option<String>,
+    slow_start_secs: Option<u32>,
+}
+
+impl StoredScheduling {
+    fn read(&self) -> Scheduling {
+        Scheduling {
+            scheduler: self.scheduler.as_ref().and_then(|name| name.parse().ok()),
+            slow_start_secs: self.slow_start_secs,
+        }
+    }
+
+    /// An edit of other settings keeps a later version's scheduler.
+    fn updated(&self, wanted: Scheduling) -> Self {
+        let is_unchanged = wanted.scheduler == self.read().scheduler;
+        Self {
+            scheduler: match is_unchanged {
+                true => self.scheduler.clone(),
+                false => wanted.scheduler.map(|one| one.to_string()),
+            },
+            slow_start_secs: wanted.slow_start_secs,
+        }
+    }
+}
+
 impl ServiceExtras {
     /// The extras to write for `service`, if there are any or `present` ones to replace.
     pub fn next(present: Option<&Self>, of: Birth, service: &Service) -> Option<Self> {
@@ -146,6 +175,7 @@ impl ServiceExtras {
                 proxy: false,
                 refuses_unready: false,
                 publish_from: Vec::new(),
+                scheduling: StoredScheduling::default(),
                 rest: Vec::new(),
             },
         };
@@ -165,6 +195,9 @@ impl ServiceExtras {
             proxy: service.has_proxy_protocol(),
             refuses_unready: service.refuses_unready(),
             publish_from: sources.map(|net| (net.addr(), net.prefix_len())).collect(),
+            scheduling: before
+                .scheduling
+                .updated(service.spec.scheduling.unwrap_or_default()),
             ..before.clone()
         };
         (next != before).then_some(next)
@@ -174,6 +207,7 @@ impl ServiceExtras {
     fn apply_to(&self, spec: &mut ServiceSpec) {
         spec.ports.extend(self.ports.iter().map(read_range));
         spec.health = self.health.as_ref().map(read_check);
+        spec.scheduling = Some(self.scheduling.read()).filter(|settings| !settings.is_empty());
         spec.proxy_protocol = self.proxy.then_some(true);
         spec.when_unready = self.refuses_unready.then_some(WhenUnready::Refuse);
 
@@ -196,7 +230,9 @@ impl ServiceExtras {
     /// Writes a field if it or a later one differs from its default. A new field comes last, and
     /// extends the condition of each field before it.
     pub fn encode(&self) -> Vec<u8> {
-        let has_sources = !self.publish_from.is_empty() || !self.rest.is_empty();
+        let has_scheduling =
+            self.scheduling != StoredScheduling::default() || !self.rest.is_empty();
+        let has_sources = !self.publish_from.is_empty() || has_scheduling;
         let has_unready = self.refuses_unready || has_sources;
         let has_proxy = self.proxy || has_unready;
         let has_choice = self.choice != StoredChoice::default() || has_proxy;
@@ -222,6 +258,9 @@ impl ServiceExtras {
         if has_sources {
             bytes.extend(wire::encode(&self.publish_from));
         }
+        if has_scheduling {
+            bytes.extend(wire::encode(&self.scheduling));
+        }
         bytes.extend_from_slice(&self.rest);
         bytes
     }
@@ -236,6 +275,7 @@ impl ServiceExtras {
         let (proxy, rest) = next_field(rest)?;
         let (refuses_unready, rest) = next_field(rest)?;
         let (publish_from, rest) = next_field(rest)?;
+        let (scheduling, rest) = next_field(rest)?;
 
         Some(Self {
             name,
@@ -247,6 +287,7 @@ impl ServiceExtras {
             proxy,
             refuses_unready,
             publish_from,
+            scheduling,
             rest: rest.to_vec(),
         })
     }
@@ -478,6 +519,21 @@ mod tests {
     }
 
     #[test]
+    fn the_encoding_of_a_scheduler_is_stable() {
+        let mut service = web(None);
+        service.spec.scheduling = Some(Scheduling {
+            scheduler: "rr".parse().ok(),
+            slow_start_secs: Some(30),
+        });
+        let extras = ServiceExtras::next(None, BORN, &service).unwrap();
+        let golden = include_str!("../../../../../tests/vectors/unreleased.txt");
+        let hex = data_encoding::HEXLOWER.encode(&extras.encode());
+        assert!(golden.contains(&format!(" 01{hex}\n")), "{hex}");
+        let read = ServiceExtras::decode(extras.name.clone(), &extras.encode());
+        assert_eq!(Service::read(&service.record(), read.as_ref()), service);
+    }
+
+    #[test]
     fn an_edit_keeps_fields_of_a_later_version() {
         let extras = ServiceExtras::next(None, BORN, &web(Some("the shop"))).unwrap();
         let mut longer = extras.encode();
@@ -486,6 +542,7 @@ mod tests {
         longer.extend(wire::encode(&StoredChoice::default()));
         longer.extend(wire::encode(&[false; 2]));
         longer.extend(wire::encode(&Vec::<(IpAddr, u8)>::new()));
+        longer.extend(wire::encode(&(Some("a later scheduler"), None::<u32>)));
         longer.extend_from_slice(b"later");
         let present = ServiceExtras::decode(extras.name.clone(), &longer).unwrap();
         assert_eq!(present.encode(), longer);

@@ -51,6 +51,8 @@ fn any_labels() -> impl Strategy<Value = Labels> {
         PORTS_LABEL,
         CHECK_LABEL,
         WEIGHT_LABEL,
+        SCHEDULER_LABEL,
+        SLOW_START_LABEL,
         PROJECT_LABEL,
         ALLOW_LABEL,
         ALLOW_FROM_LABEL,
