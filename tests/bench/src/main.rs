@@ -22,6 +22,7 @@ mod names;
 mod pair;
 mod published;
 mod report;
+mod schedulers;
 mod starts;
 mod tunnels;
 
@@ -98,7 +99,7 @@ impl Section {
     }
 }
 
-const SECTIONS: [Section; 15] = [
+const SECTIONS: [Section; 16] = [
     Section {
         name: "tunnels",
         heading: "Tunnels",
@@ -123,6 +124,11 @@ const SECTIONS: [Section; 15] = [
         name: "services",
         heading: "Published ports",
         of: Of::Pairs(published::PUBLISHED),
+    },
+    Section {
+        name: "schedulers",
+        heading: "Schedulers",
+        of: Of::Pairs(schedulers::SCHEDULERS),
     },
     Section {
         name: "clients",

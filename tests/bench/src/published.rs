@@ -56,14 +56,19 @@ const PORTS: [&str; 2] = [VISITED, STREAMED];
 const INSIDE: &str = "10.99.1.2";
 
 /// A host, another machine, and their lab.
-fn testbed(name: &str) -> (Lab, [Host; 2]) {
+pub(crate) fn testbed(name: &str) -> (Lab, [Host; 2]) {
     let lab = Lab::new(name);
     let wire = lab.subnet("a");
     let hosts = ["server", "client"].map(|name| lab.host(name, &wire));
     (lab, hosts)
 }
 
-fn finish(lab: Lab, hosts: [Host; 2], far: End, parts: Vec<Box<dyn Any + Send + Sync>>) -> Pair {
+pub(crate) fn finish(
+    lab: Lab,
+    hosts: [Host; 2],
+    far: End,
+    parts: Vec<Box<dyn Any + Send + Sync>>,
+) -> Pair {
     let [server, client] = &hosts;
     let (near, address) = (End::of_netns(client.netns()), server.v4().to_string());
     Pair::new(lab, hosts, [near, far], address, parts)
@@ -120,7 +125,7 @@ fn by_docker_proxy() -> Pair {
     finish(lab, hosts, far, proxies.into())
 }
 
-fn by_haproxy() -> Pair {
+pub(crate) fn by_haproxy() -> Pair {
     let (lab, hosts) = testbed("haproxy");
     let far = container(&lab, &hosts[0], NEAR);
     let listen = PORTS.map(|port| {

@@ -34,7 +34,7 @@ fn exported_file_rebuilds_the_cluster_and_prunes_only_on_request() {
         weft service create all --port 80:81 --port 100-110/udp -p 90:80 -p 101-102:101-102/udp \
             --publish-from 192.0.2.0/24 --select a=b --health http:/x=204 --health-port 9 \
             --health-interval 1500ms --when-unready refuse --affinity 90m --prefer near \
-            --weight a=3 --proxy-protocol --description='- "ü" \ # x'
+            --scheduler wlc --slow-start 90s --weight a=3 --proxy-protocol --description='- "ü" \ # x'
         weft dns add nas.lan 192.0.2.1; weft dns add nas.lan 2001:db8::1
         weft policy allow web '*.example.com:443'; weft policy enforce back"#,
     )

@@ -94,6 +94,7 @@ mod returning_host;
 mod reuse;
 mod rights;
 mod scan;
+mod schedulers;
 mod servers;
 mod services;
 mod several_networks;

@@ -10,6 +10,7 @@ mod outages;
 mod pods;
 mod ports;
 mod qualified_names;
+mod schedulers;
 mod status;
 mod theft;
 mod upgrade;

@@ -99,7 +99,26 @@ fn backend_that_does_not_listen_gets_no_connections() {
 
 #[test]
 fn no_connection_fails_when_a_listener_closes() {
-    let lab = Lab::new("retry-closes");
+    listener_closes("hash");
+}
+
+#[test]
+fn no_connection_fails_with_round_robin() {
+    listener_closes("rr");
+}
+
+#[test]
+fn no_connection_fails_with_least_connections() {
+    listener_closes("lc");
+}
+
+#[test]
+fn no_connection_fails_with_source() {
+    listener_closes("sh");
+}
+
+fn listener_closes(scheduler: &str) {
+    let lab = Lab::new(&format!("retry-{scheduler}"));
     let hosts = lab.pair();
     let [h1, h2] = &hosts;
     let outside = lab.host("outside", &lab.subnet("o"));
@@ -111,7 +130,11 @@ fn no_connection_fails_when_a_listener_closes() {
     for closing in 0..2 {
         let mut servers = Vec::from_iter(hosts.iter().zip(&backends).map(|(h, c)| listen(h, c)));
         all_are_ready(&lab, h1);
+        // With `source`, one client would never see both.
+        h1.weft(&words("service update web --no-scheduler")).ok();
         is_served_by(&lab, &client, &vip, "a b");
+        h1.weft(&["service", "update", "web", "--scheduler", scheduler])
+            .ok();
         drop(servers.remove(closing));
 
         // The connections are opened at once, before any host has news of the closed port.

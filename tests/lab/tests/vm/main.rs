@@ -7,6 +7,7 @@
 mod comparison;
 mod connections;
 mod esp;
+mod ipvs;
 mod limits;
 mod pair;
 mod sealed;

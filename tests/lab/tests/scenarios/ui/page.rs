@@ -41,7 +41,11 @@ fn the_page_shows_a_cluster_and_what_fails_in_it() {
     shows(&lab, &browser, &["h1", "h2", "h3", "3 of 3"]);
     browser.follow("Services");
     shows(&lab, &browser, &["1 of 1 ready"]);
-    shows(&lab, &browser, &["<b>shop</b>"]);
+    shows(
+        &lab,
+        &browser,
+        &["<b>shop</b>", " open, 0 total, 0 refused"],
+    );
     assert_eq!(
         browser.script("return location.hash"),
         "",
