@@ -107,13 +107,16 @@ fn same_command_completes_an_interrupted_update() {
     for (version, signal) in [("v2", Signal::SIGINT), ("v3", Signal::SIGKILL)] {
         // A background job of a script inherits that SIGINT has no effect.
         let up = "env --default-signal=INT weft compose up -d";
-        let line = format!("BEFORE='sleep 4' VERSION={version} exec {up}");
+        let line = format!("echo $$ >pid; BEFORE='sleep 4' VERSION={version} exec {up}");
         unnoticed(&engines, || {
             let mut command = spawn(&project, &line);
             engines.scene.lab.wait("the new one has started", 60, || {
                 command.stderr().contains("weft: waiting")
             });
-            command.signal(signal);
+            // The spawned process is only nsenter.
+            project
+                .run(&format!("kill -{} $(cat pid)", signal as i32))
+                .ok();
             command.wait(TIMEOUT);
             assert_eq!(project.services(), "web web");
 
