@@ -367,6 +367,7 @@ fn measure_least_connections() {
         };
         open(60, 0);
         let _third = all[2].spawn_tool(&hosts[2], "third", &["serve", "--name", "c"]);
+        settle(&lab, &hosts, 3);
         println!(
             "{name} through {count}: {}; after the burst: {}",
             open(30, 200),
