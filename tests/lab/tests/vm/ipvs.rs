@@ -30,7 +30,7 @@ fn configure(weft: &Host, ipvs: &Host, scheduler: &str, weights: [u16; 3]) {
 fn shares_are_those_of_ipvs() {
     let lab = Lab::new("vmipvs");
     let subnet = lab.subnet("a");
-    let [weft, ipvs, client] = &["weft", "ipvs", "client"].map(|name| lab.host(name, &subnet));
+    let [weft, ipvs, client] = &["h1", "ipvs", "client"].map(|name| lab.host(name, &subnet));
     weft.up(&["--esp", "never"]);
     let _containers = NAMES.map(|name| weft.serve(name, &["web"]));
     weft.weft(&words("service create web -p 8080:80")).ok();
