@@ -352,6 +352,17 @@ fn slow_start_raises_the_share_in_steps_and_ends_on_time() {
     let mut before = view.clone();
     let mut current = plan(&before, &local);
     assert_eq!(current.deadline, None);
+    let mut replan = |view: &View, now| {
+        let last = PreviousPlan {
+            plan: &current,
+            view: &before,
+            local: &local,
+            now: moment(now),
+        };
+        current = next_plan(view, &local, Some(last));
+        before = view.clone();
+        current.clone()
+    };
 
     view.endpoints
         .push(endpoint(3, EndpointKind::Container, "web", 13));
@@ -359,14 +370,7 @@ fn slow_start_raises_the_share_in_steps_and_ends_on_time() {
     let mut now = begun;
     let mut percents = Vec::new();
     loop {
-        let last = PreviousPlan {
-            plan: &current,
-            view: &before,
-            local: &local,
-            now: moment(now),
-        };
-        current = next_plan(&view, &local, Some(last));
-        before = view.clone();
+        let current = replan(&view, now);
         let shares = &current.services.values().next().unwrap().shares;
         percents.push(100 * shares[2].1 / shares[0].1);
         let Some(deadline) = current.deadline else {
@@ -379,14 +383,7 @@ fn slow_start_raises_the_share_in_steps_and_ends_on_time() {
 
     for liveness in [Liveness::Silent, Liveness::Alive] {
         view.members[2].liveness = liveness;
-        let last = PreviousPlan {
-            plan: &current,
-            view: &before,
-            local: &local,
-            now: moment(now),
-        };
-        current = next_plan(&view, &local, Some(last));
-        before = view.clone();
+        let current = replan(&view, now);
         assert_eq!(current.deadline, None, "silence does not make it new");
     }
 }
