@@ -159,6 +159,17 @@ impl Spawned {
         }
     }
 
+    /// Waits until a `lab-tool` with these arguments listens or has failed, if it is a server.
+    pub fn once_listening(mut self, args: &[&str]) -> Self {
+        if matches!(args, ["serve" | "dns" | "web", ..]) {
+            let has_started = becomes_true(patient(Duration::from_secs(30)), || {
+                self.stdout().contains("ready") || self.ended().is_some()
+            });
+            assert!(has_started, "`{}` does not listen", self.what);
+        }
+        self
+    }
+
     /// Waits for `text` in its output, for as long as `patient` allows.
     #[track_caller]
     pub fn wait_for(&mut self, text: &str, limit: Duration) {

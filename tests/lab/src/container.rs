@@ -127,6 +127,7 @@ impl Container {
     pub fn spawn_tool(&self, host: &Host, name: &str, args: &[&str]) -> Spawned {
         let tool = binary("lab-tool");
         self.spawn(host, name, &[&[tool.as_str()], args].concat())
+            .once_listening(args)
     }
 
     /// Starts a command in the container, with its log in `host`'s directory.

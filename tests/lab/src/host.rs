@@ -248,6 +248,7 @@ impl Host {
     pub fn spawn_tool(&self, name: &str, args: &[&str]) -> Spawned {
         let tool = binary("lab-tool");
         self.spawn(name, &[&[tool.as_str()], args].concat())
+            .once_listening(args)
     }
 
     /// Replaces its programs with those of a release. Running ones continue.

@@ -258,5 +258,6 @@ impl Pod {
         let tool = Host::binary("lab-tool");
         let name = format!("{}-{}", netns.name(), args[0]);
         host.spawn(&name, &[&["nsenter", &enter, &tool], args].concat())
+            .once_listening(args)
     }
 }
