@@ -47,6 +47,12 @@ fn a_busy_interface_gets_a_gro_thread() {
         let a = lab.container([10, 32, 0, 2]);
         let attached = lab.attach(&a).unwrap();
         lab.bring_up();
+        // On a busy machine, the usual priority gives too few packets per second. The flood, the
+        // thread that counts it, and all commands inherit this one.
+        sh(&format!(
+            "renice --priority -20 -p {}",
+            nix::unistd::gettid()
+        ));
         let gro_thread = lab.weft_netns().start_gro_thread().unwrap();
         for veth in [attached.veth.as_str(), "wh0"] {
             let wanted = ["generic-receive-offload", "rx-udp-gro-forwarding"];
@@ -87,17 +93,16 @@ fn a_busy_interface_gets_a_gro_thread() {
 fn floods(container: &Container, busy: &AtomicBool) {
     let socket = inside(container.fd.as_fd(), || UdpSocket::bind("0.0.0.0:0")).unwrap();
     let socket = socket.unwrap();
-    // On a busy machine, a thread with the usual priority sends too few packets per second.
-    sh(&format!(
-        "renice --priority -20 -p {}",
-        nix::unistd::gettid()
-    ));
 
     // The limit ends the flood if the test fails before it clears the flag.
     let begun = std::time::Instant::now();
     while busy.load(Ordering::Relaxed) && begun.elapsed().as_secs() < 30 {
         // Nothing listens there, so the host's kernel refuses the datagrams.
-        let _ = socket.send_to(&[0; 64], "10.32.0.1:9");
+        for _ in 0..128 {
+            let _ = socket.send_to(&[0; 64], "10.32.0.1:9");
+        }
+        // The kernel's thread has the usual priority. If it starves, the interface seems quiet.
+        std::thread::sleep(std::time::Duration::from_micros(300));
     }
 }
 
