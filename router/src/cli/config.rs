@@ -18,7 +18,9 @@ use weft_host::system::{saved_text, whole_file};
 use weft_model::control::Status;
 
 use super::environment::{Environment, need_root};
-use super::lifecycle::{check_replaceable, check_restart, daemon_status, replace_daemon};
+use super::lifecycle::{
+    check_replaceable, check_restart, confirm_ports, daemon_status, replace_daemon,
+};
 use super::next_start::{self, FIXED_DIRECTORIES};
 use super::{StateArgs, option_notes};
 use crate::client::Client;
@@ -304,6 +306,7 @@ fn change(target: &mut Target, name: &str, value: Option<&str>) -> Result<Outcom
         check_replaceable(&target.flags, status)?;
         check_only_change(key, &target.settings()?, &next)?;
         check_restart(&next, status)?;
+        confirm_ports(&target.client, &next)?;
     }
 
     let stored = FlagsFile::read(&next.state_dir);

@@ -14,6 +14,7 @@ use weft_host::config::{FileConfig, Options, Token, UpConfig, kernel_hostname};
 use weft_inspect::hosts::{HostState, HostStatus};
 use weft_model::control::{FindRequest, Status, Warning};
 use weft_model::objects::{EndpointKind, EndpointRow, NodeRow};
+use weft_model::ports::rows::PortList;
 use weft_model::{ErrorKind, Proto};
 
 use super::environment::{Environment, need_root};
@@ -108,6 +109,7 @@ fn change_flags(given: Options, status: Status, client: &Client, json: bool) -> 
     match with_new_flags(given, &status, client)? {
         Some(config) => {
             check_restart(&config, &status)?;
+            confirm_ports(client, &config)?;
             show::up(&replace_daemon(client, config, &status)?, json);
         }
         None => show::data(json, &already_up(status), |summary| {
@@ -309,11 +311,15 @@ pub(super) fn restart(args: &RestartArgs, environment: &Environment) -> anyhow::
         let status = client.get("/v1/status")?;
         check_replaceable(&current, &status)?;
         let next = next_start::flags(&client, &current, &status)?;
-        check_restart(&next.check(file, &kernel_hostname())?, &status)?;
+        let next = next.check(file, &kernel_hostname())?;
+        check_restart(&next, &status)?;
+        confirm_ports(&client, &next)?;
         service::restart(None)?;
         already_up(client.get("/v1/status")?)
     } else {
-        hand_over(&client, current.check(file, &kernel_hostname())?)?
+        let next = current.check(file, &kernel_hostname())?;
+        confirm_ports(&client, &next)?;
+        hand_over(&client, next)?
     };
     show::up(&summary, args.json.json);
     option_notes::unapplied(&client);
@@ -356,6 +362,27 @@ pub(super) fn check_restart(next: &UpConfig, status: &Status) -> anyhow::Result<
     });
     if let Some(taken) = doctor::taken_ports(ports).first() {
         bail!("{}; the running daemon continues", taken.text);
+    }
+    Ok(())
+}
+
+/// Warns if the next daemon takes a published port for its tunnels, and asks in a terminal.
+pub(super) fn confirm_ports(client: &Client, next: &UpConfig) -> anyhow::Result<()> {
+    // A restart must work also if the daemon is too old or too damaged to answer.
+    let Ok(published) = client.get::<PortList>("/v1/ports/local") else {
+        return Ok(());
+    };
+
+    for (proto, port) in next.ports() {
+        let mut open = published.ports.iter().filter(|row| !row.open_on.is_empty());
+        if let Some(row) = open.find(|row| row.publication.ports.has(proto, port)) {
+            eprintln!(
+                "weft: warning: {port}/{proto} is published for {}, and this host can't serve it if the \
+                 tunnels use that port",
+                row.publication.leads_to
+            );
+            confirm("Continue?", false)?;
+        }
     }
     Ok(())
 }

@@ -243,3 +243,18 @@ fn measure_throughput_of_a_stream_over_tcp_and_udp() {
     pour("by TCP");
     println!("{}", h2.only_peer()["drops"]);
 }
+
+#[test]
+fn taking_a_published_port_for_tunnels_is_announced() {
+    let lab = Lab::new("tcp-published");
+    let host = lab.host("h1", &lab.subnet("a"));
+    host.up(&[]);
+    let _site = host.serve_with("site", &["-p", "443:80"]);
+
+    let free = host.up_with(&["--tcp-port", "8443"], &[]);
+    assert!(free.is_ok() && !free.stderr.contains("published"), "{free}");
+
+    let taken = host.up_with(&["--tcp-port", "443"], &[]);
+    let warning = "weft: warning: 443/tcp is published for site";
+    assert!(taken.stderr.starts_with(warning), "{taken}");
+}
