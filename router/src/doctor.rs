@@ -55,6 +55,13 @@ pub(crate) fn examine(config: Option<&Path>, requested: Options) -> Diagnosis {
     match (answer, &config) {
         (Some(Ok(answers)), _) => {
             findings.extend(running::findings(&answers.status, &answers.peers));
+            // A new measurement replaces the daemon's warning.
+            findings.retain(|found| {
+                let node = found.fields.get("node").map(String::as_str);
+                let mut measured = answers.measured.iter();
+                found.code != "packet-loss"
+                    || !measured.any(|peer| node == Some(peer.name.as_str()))
+            });
             let lossy = answers
                 .measured
                 .iter()

@@ -232,6 +232,13 @@ fn why_classical(row: &PeerRow) -> Option<String> {
 /// Why a peer is not reached directly over UDP.
 fn why_not_better(row: &PeerRow) -> Option<String> {
     let is_down = row.liveness == Liveness::Down;
+    if let Some(why) = row.detour.as_ref().filter(|_| !is_down) {
+        return Some(format!(
+            "{} is reached by a detour, because {why}\n",
+            row.name
+        ));
+    }
+
     let is_best = row.path.is_some() && !row.tcp && !is_down;
     if is_best || row.idle || row.paths.is_empty() {
         return None;

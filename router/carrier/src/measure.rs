@@ -91,6 +91,7 @@ impl<Half> Side<Half> {
                 id: transport.peer(),
                 transport: Some(transport.clone()),
                 path: Some(path.into()),
+                transit: None,
                 prefixes: vec![AddressPlan::DEFAULT_RANGE],
                 mtu: Some(mtu),
             }],

@@ -135,6 +135,7 @@ fn member() -> Node {
         names: Vec::new(),
         tcp_port: None,
         relay: true,
+        detours: true,
         trusted_subnets: Vec::new(),
         esp: weft_core::carriers::Esp::Unasked,
         vm: weft_core::vm::VmGeneration::default(),

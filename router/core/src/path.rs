@@ -5,10 +5,16 @@
 //! path that replies. Each side selects for itself. An address counts only once it answered an echo
 //! request, or a complete handshake went through it.
 
+mod bursts;
+pub(crate) mod distance;
 mod history;
+mod load;
 pub(crate) mod mtu;
 pub(crate) mod paths;
+mod probation;
 pub(crate) mod rtt;
+mod suspicion;
+mod trial;
 
 use std::net::IpAddr;
 
@@ -42,8 +48,8 @@ pub(crate) enum Class {
     Private,
     /// Any other address.
     Public,
-    /// A TCP connection, for pairs between which UDP is blocked. Preferred to a relay, even a
-    /// faster one: a relay may cost money, and learns who communicates with whom.
+    /// A TCP connection, for pairs between which UDP is blocked. Preferred to a relay, unless
+    /// that is much faster: a relay may cost money, and learns who communicates with whom.
     Tcp,
     Relayed,
 }

@@ -39,6 +39,7 @@ pub mod transport;
 mod tests;
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use crate::crypto::Random;
 use crate::identity::Identity;
@@ -102,7 +103,7 @@ impl Sessions {
             gate: Gate::new(&mut random, now),
             instance: random.u64(),
             counter: 0,
-            registry: Registry::new(me, random, config.trusted_subnets.as_slice().into()),
+            registry: Registry::new(me, random, &config),
             links: Links::default(),
             early: EarlyShares::default(),
             refused: Refused::default(),
@@ -254,6 +255,23 @@ impl Sessions {
         if link.current.is_none() {
             self.dial(now, peer, trust, out);
         }
+    }
+
+    /// Counts inner packets that did not pass through the session.
+    pub(crate) fn on_traffic(&mut self, peer: &NodeId, packets: u64, bytes: u64) {
+        if let Some(link) = self.links.get_mut(peer) {
+            link.paths.on_traffic(packets, bytes);
+        }
+    }
+
+    pub(crate) fn set_needs_distances(&mut self, needs_distances: bool) {
+        self.registry.needs_distances = needs_distances;
+    }
+
+    /// Steady round-trip times of the peers that were measured, also in earlier sessions.
+    pub(crate) fn distances(&self) -> impl Iterator<Item = (NodeId, Duration)> + '_ {
+        self.linked()
+            .filter_map(|peer| Some((peer, self.links.get(&peer)?.distance.rtt()?)))
     }
 
     /// Prefers this address of a peer to equally good ones.
@@ -424,6 +442,8 @@ impl Sessions {
             Some(SessionInfo {
                 peer: link.peer,
                 path: link.paths.current(),
+                transit: link.paths.transit(),
+                lasting_loss: link.paths.lasting_loss(),
                 rtt: link.paths.rtt().smoothed(),
                 mtu: link.inner_mtu(),
                 path_mtu: link.paths.mtu(),
@@ -445,7 +465,7 @@ impl Sessions {
     }
 
     /// Smoothed round-trip time to `peer`; zero if it is unknown.
-    pub(crate) fn rtt(&self, peer: &NodeId) -> std::time::Duration {
+    pub(crate) fn rtt(&self, peer: &NodeId) -> Duration {
         self.links.get(peer).map(Link::rtt).unwrap_or_default()
     }
 
@@ -527,6 +547,8 @@ impl Sessions {
     fn poll(&mut self, now: Now, out: &mut Vec<SessionEvent>) {
         let sessions = self.links.active().filter(|link| link.current.is_some());
         let idle = keepalive_idle(sessions.count());
+        let trials = self.links.active().filter(|link| link.paths.is_on_trial());
+        self.registry.measuring.trials = trials.count();
 
         let mut links: Vec<&mut Link> = self.links.active_mut().collect();
         self.polls = self.polls.wrapping_add(1);

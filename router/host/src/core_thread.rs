@@ -60,6 +60,12 @@ pub enum Message {
     Seek(Vec<SocketAddr>),
     /// Send an echo request to this peer.
     Probe(NodeId),
+    /// Packets that VXLAN has carried to and from a peer since the last such message.
+    KernelTraffic {
+        peer: NodeId,
+        packets: u64,
+        bytes: u64,
+    },
     /// Active devices of the `vxlan` carrier with their probe senders, or why there are none.
     Vxlan(Devices<Arc<VxlanProbes>>),
     /// Keys for ESP that the kernel has.

@@ -12,7 +12,7 @@ use weft_model::objects::{
     Abilities, BackendRow, Condition, DETAILS_LABEL, Endpoint, EndpointRow, HealthState, NameRow,
     NetworkRow, NetworkView, NodeRow, SERVICE_TAG_LABEL, Service, ServiceRow, WEFT_PREFIX,
 };
-use weft_model::path::Path;
+use weft_model::path::{Path, PathState};
 use weft_model::underlay::{Offload, OffloadState, UnderlayAddr};
 use weft_model::view::{Admitted, PeerView, View};
 use weft_model::{Label, NodeId};
@@ -253,6 +253,8 @@ pub fn peers(view: &View, known: &[PeerView], counters: &Counters) -> Vec<PeerRo
                 path: path.and_then(Path::direct).map(UnderlayAddr::socket),
                 tcp: path.and_then(Path::tcp).is_some(),
                 relay: path.and_then(Path::relay).map(|by| node_name(view, &by)),
+                detour: peer.and_then(|p| detour(view, p)),
+                lasting_loss_percent: peer.and_then(|p| p.lasting_loss),
                 rtt_ms: peer
                     .and_then(|p| p.rtt_micros)
                     .map(|micros| micros as f64 / 1000.0),
@@ -316,6 +318,18 @@ pub fn add_vxlan(
         row.rx_packets += traffic.rx_packets;
         row.rx_bytes += traffic.rx_bytes;
     }
+}
+
+/// Describes the flaw of the first avoided path.
+fn detour(view: &View, peer: &PeerView) -> Option<String> {
+    let mut all = peer.paths.iter().zip(paths(view, peer));
+    all.find_map(|(known, row)| match known.state {
+        PathState::Avoided(flaw) => {
+            let to = if row.relay.is_some() { "" } else { "to " };
+            Some(format!("the path {to}{} {flaw}", describe_path(&row)))
+        }
+        _ => None,
+    })
 }
 
 fn paths(view: &View, peer: &PeerView) -> Vec<PathRow> {

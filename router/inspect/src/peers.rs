@@ -122,6 +122,7 @@ fn reached(view: &View, row: &PeerRow) -> Reached {
         by: None,
         relay: relay.map(|member| member.id.short()),
         tcp: row.tcp,
+        detour: row.detour.clone(),
         rtt: None,
         loss: None,
     };
@@ -157,6 +158,7 @@ fn connections(
                 carrier: reached.by.clone().map(plain),
                 relay: reached.relay.clone().map(name_of),
                 tcp: reached.tcp,
+                detour: reached.detour.clone().map(plain),
                 rtt_ms: reached.rtt.map(|micros| micros as f64 / 1000.0),
                 loss_percent: reached.loss,
             });
@@ -187,6 +189,7 @@ mod tests {
             by: Some("udp".to_owned()),
             relay: Some(ids[2].short()),
             tcp: false,
+            detour: None,
             rtt: Some(1500),
             loss: None,
         };

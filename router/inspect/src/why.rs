@@ -218,6 +218,8 @@ impl Tracer {
         warnings
             .chain(&view.clocks)
             .chain(&view.strains)
+            // It concerns only the paths through that tunnel, which report it themselves.
+            .filter(|warning| !matches!(warning, ClusterWarning::PacketLoss { .. }))
             .map(|warning| warning_step(view, warning))
             .collect()
     }

@@ -246,6 +246,12 @@ pub struct PeerRow {
     /// Name of the relay, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay: Option<Label>,
+    /// The reason for a detour, as text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detour: Option<String>,
+    /// Lasting loss that no other path avoids.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lasting_loss_percent: Option<u8>,
     /// Round-trip time in milliseconds.
     pub rtt_ms: Option<f64>,
     /// Age of the session's keys in seconds.

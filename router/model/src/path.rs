@@ -1,6 +1,7 @@
 //! Paths to a peer, and their state.
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -55,6 +56,27 @@ pub enum PathState {
     NotFaster,
     /// It is better, but must prove to be reliable.
     OnTrial,
+    /// The current path is a detour around it.
+    Avoided(Flaw),
+}
+
+/// The reason for a detour, as it was measured when the path was left.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Flaw {
+    Lossy { percent: u8 },
+    Slow { rtt: Duration },
+    Unsteady,
+}
+
+impl std::fmt::Display for Flaw {
+    /// Continues a sentence whose subject is the path.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Flaw::Lossy { percent } => write!(f, "lost {percent} % of the probes"),
+            Flaw::Slow { rtt } => write!(f, "had a round trip of {} ms", rtt.as_millis()),
+            Flaw::Unsteady => f.write_str("failed repeatedly"),
+        }
+    }
 }
 
 impl std::fmt::Display for PathState {
@@ -70,6 +92,7 @@ impl std::fmt::Display for PathState {
             }
             PathState::NotFaster => "works, but is not much faster than the one in use",
             PathState::OnTrial => "better than the one in use; will be used if it is reliable",
+            PathState::Avoided(flaw) => return write!(f, "{flaw}; avoided until it has recovered"),
         })
     }
 }

@@ -54,6 +54,9 @@ pub struct PeerView {
     pub mtu: Option<u16>,
     /// All known paths to the peer.
     pub paths: Vec<PathInfo>,
+    /// Loss in percent that no other path avoids.
+    #[serde(default)]
+    pub lasting_loss: Option<u8>,
 }
 
 /// Everything that a node knows and that is visible.
@@ -108,6 +111,9 @@ pub struct View {
     /// Addresses at which members can be reached although no interface has them, such as public
     /// ones of a cloud's NAT.
     pub advertised: BTreeMap<IpAddr, NodeId>,
+    /// Shortest round trips to peers, without small and short changes. They are measured only
+    /// while a service prefers near backends.
+    pub distances: BTreeMap<NodeId, Duration>,
     /// Published ports that hosts can't serve.
     pub closed_ports: Vec<(NodeId, ClosedPorts)>,
     /// Ports that members serve only for one application.
@@ -196,6 +202,7 @@ impl View {
             revoked_keys: BTreeSet::new(),
             policy_writers: BTreeMap::new(),
             advertised: BTreeMap::new(),
+            distances: BTreeMap::new(),
             closed_ports: Vec::new(),
             reservations: Vec::new(),
             projects: Vec::new(),

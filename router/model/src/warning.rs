@@ -136,9 +136,16 @@ pub struct Node {
 impl ClusterWarning {
     /// The warning for a peer whose current path loses many packets.
     pub fn packet_loss(peer: &PeerRow) -> Option<Self> {
-        let percent = peer.paths.iter().find(|path| path.in_use)?.loss_percent?;
-        let node = peer.name.clone();
-        (percent >= NOTABLE_LOSS).then_some(Self::PacketLoss { node, percent })
+        let recent = peer.paths.iter().find(|path| path.in_use)?.loss_percent;
+        let notable = recent.filter(|percent| *percent >= NOTABLE_LOSS);
+        // The few recent requests can refute only a high loss.
+        let lasting = peer
+            .lasting_loss_percent
+            .filter(|percent| *percent < NOTABLE_LOSS || recent != Some(0));
+        Some(Self::PacketLoss {
+            node: peer.name.clone(),
+            percent: lasting.or(notable)?,
+        })
     }
 
     /// The warning for a network that is [nearly full](NetworkView::low).

@@ -256,11 +256,20 @@ impl<'a> Table<'a> {
 
         text += &self.first_remarks(|connection| {
             let HostPath { from, to, .. } = connection;
-            match &connection.relay {
-                Some(relay) => Some(format!("{from} reaches {to} through {relay}")),
-                None if connection.tcp => Some(format!("{from} reaches {to} over TCP")),
-                None => None,
-            }
+            let how = match &connection.relay {
+                Some(relay) => format!("through {relay}"),
+                None if connection.tcp => "over TCP".to_owned(),
+                None if connection.detour.is_some() => "by a detour".to_owned(),
+                None => return None,
+            };
+            let why = connection
+                .detour
+                .as_ref()
+                .map(|why| format!(", because {why}"));
+            Some(format!(
+                "{from} reaches {to} {how}{}",
+                why.unwrap_or_default()
+            ))
         });
 
         let hosts = self.mesh.hosts.len();
@@ -344,6 +353,7 @@ mod tests {
             to: hosts[to].clone(),
             carrier: Some(if from + to == 1 { "esp" } else { "udp" }.to_owned()),
             relay: None,
+            detour: None,
             tcp: false,
             rtt_ms: Some(rtt(from, to)),
             loss_percent: Some(if (from, to) == (0, 1) { 2 } else { 0 }),

@@ -131,6 +131,7 @@ impl Shell {
             names: Vec::new(),
             tcp_port: None,
             relay: true,
+            detours: true,
             trusted_subnets: Vec::new(),
             esp: weft_core::carriers::Esp::Unasked,
             vm: VmGeneration::default(),
@@ -162,7 +163,7 @@ impl Shell {
         WallMicros(self.epoch.0.saturating_add(passed))
     }
 
-    pub(crate) fn input(&mut self, now: Now, input: Input<'_>, fx: &mut Effects<Batch>) {
+    pub fn input(&mut self, now: Now, input: Input<'_>, fx: &mut Effects<Batch>) {
         let mut out = Vec::new();
         self.as_it_is(|node| node.handle(now, input, &mut out));
         self.carry_out(now, out, fx);

@@ -6,7 +6,7 @@ use weft_model::wire::RelayHead;
 use crate::counters::Dropped;
 use crate::packet::run::Fill;
 use crate::path::batch::{Batch, Wire};
-use crate::path::route::{Relayed, Route};
+use crate::path::route::Relayed;
 use crate::path::shared::{CarrierEvent, Shared};
 use crate::path::table::{Peer, Table};
 
@@ -37,8 +37,7 @@ impl RelayBatch {
         }
 
         let route = table.peers[next]
-            .route()
-            .filter(Route::is_direct)
+            .transit_route()
             .ok_or(Dropped::NotRelayed)?;
         self.next = Some(next);
         let batch = self.batch.get_or_insert_with(Batch::new);
@@ -56,7 +55,7 @@ impl RelayBatch {
         let Some(next) = self.next.take() else {
             return;
         };
-        if let Some(route) = table.peers[next].route()
+        if let Some(route) = table.peers[next].transit_route()
             && let Some(batch) = &mut self.batch
         {
             batch.flush(route, shared, wire);
@@ -79,7 +78,7 @@ fn next_hop(
     let index = table.index_for_relayed(head).ok_or(Dropped::NotRelayed)?;
     let peer = &table.peers[index];
     let Peer {
-        path: Some(path),
+        transit: Some(path),
         transport: Some(_),
         ..
     } = peer

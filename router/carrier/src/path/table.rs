@@ -39,6 +39,8 @@ pub struct PeerEntry {
     pub transport: Option<Arc<Transport>>,
     /// The path to the peer. Without a path, packets wait as they do without a session.
     pub path: Option<Path>,
+    /// The path for datagrams of other pairs. `None` means the same path.
+    pub transit: Option<Path>,
     /// Ranges that the peer owns. It may use their IPv4 addresses as source, and the corresponding
     /// IPv6 addresses.
     pub prefixes: Vec<Ipv4Net>,
@@ -109,6 +111,7 @@ pub(crate) struct Peer {
     pub(crate) id: NodeId,
     pub(crate) transport: Option<Arc<Transport>>,
     pub(crate) path: Option<Path>,
+    pub(crate) transit: Option<Path>,
     hop: Option<Hop>,
     pub(crate) sources: Sources,
     pub(crate) mtu: usize,
@@ -236,7 +239,7 @@ impl Table {
     pub(crate) fn udp_addresses(&self) -> impl Iterator<Item = UdpEnds> {
         self.peers
             .iter()
-            .filter_map(|peer| peer.path?.direct()?.ends())
+            .filter_map(|peer| peer.transit?.direct()?.ends())
     }
 
     /// Returns the index of the peer with this number.
@@ -275,7 +278,7 @@ fn find_hops(peers: &mut [Peer]) {
             Path::Relayed(by) => {
                 let relay = peers.iter().find(|other| other.id == by)?;
                 Some(Hop {
-                    to: relay.path?.direct()?,
+                    to: relay.transit?.direct()?,
                     relay: Some(relay.transport.clone()?),
                 })
             }
@@ -296,6 +299,7 @@ impl Peer {
             mac: layout::peer_mac(entry.number),
             transport: entry.transport,
             path: entry.path,
+            transit: entry.transit.or(entry.path),
             sources: Sources::new(&entry.prefixes),
             mtu: usize::from(entry.mtu.unwrap_or(CAUTIOUS_MTU)),
             state,
@@ -306,7 +310,18 @@ impl Peer {
     #[cfg(test)]
     pub(crate) fn lead_to(&mut self, to: UnderlayAddr) {
         self.path = Some(Path::Direct(to));
+        self.transit = self.path;
         self.hop = Some(Hop { to, relay: None });
+    }
+
+    /// Returns the route for datagrams of other pairs, which must be direct.
+    pub(crate) fn transit_route(&self) -> Option<Route<'_>> {
+        Some(Route {
+            peer: self,
+            transport: self.transport.as_deref()?,
+            destination: Destination::main(self.transit?.direct()?),
+            relay: None,
+        })
     }
 
     /// Returns the route to the peer, or `None` if no packets can be sent now.
@@ -349,6 +364,7 @@ pub(crate) mod tests {
             id: NodeId([id; 32]),
             transport: None,
             path: None,
+            transit: None,
             prefixes: vec![],
             mtu: None,
         }

@@ -321,6 +321,7 @@ impl Pair {
                 id: other.me,
                 transport: transport.clone(),
                 path: Some(other.addr(self.under).into()),
+                transit: None,
                 prefixes: vec![prefix.unwrap().trunc()],
                 mtu: Some(1380),
             }],

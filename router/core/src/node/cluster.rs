@@ -130,6 +130,7 @@ impl Cluster {
             cipher: config.cipher,
             generation,
             relay: config.relay,
+            detours: config.detours,
             trusted_subnets: config.trusted_subnets.clone(),
             esp: config.esp == Esp::Ready,
             vm: config.vm,
@@ -236,6 +237,8 @@ impl Cluster {
 
     pub(super) fn view(&mut self) -> View {
         let services = self.replica.services();
+        self.peers.measure_distances_for(&services);
+
         let Self {
             replica,
             peers,
@@ -281,6 +284,7 @@ impl Cluster {
             revoked_keys: replica.catalog.revoked_keys(),
             policy_writers: replica.catalog.policy_writers(),
             advertised: view::advertised(replica),
+            distances: peers.sessions().distances().collect(),
             admissions: view::admissions(replica),
             blocked: view::blocked(replica, ring),
             vxlan: peers.carriers().view(),
@@ -334,6 +338,7 @@ impl Cluster {
             Input::Opened { .. }
             | Input::Wanted(_)
             | Input::WantedForOther(_)
+            | Input::KernelTraffic { .. }
             | Input::Moved { .. }
             | Input::PathMtu { .. }
             | Input::ConnectionLost(_)

@@ -60,6 +60,8 @@ pub struct NodeConfig {
     pub tcp_port: Option<NonZeroU16>,
     /// Relay datagrams between members that can't reach each other.
     pub relay: bool,
+    /// Leave a path that works for a clearly better one.
+    pub detours: bool,
     /// Underlay networks on which this host accepts and sends unencrypted VXLAN.
     pub trusted_subnets: Vec<IpNet>,
     /// Whether the kernel can encrypt VXLAN with ESP.
@@ -111,6 +113,12 @@ pub enum Input<'a> {
     Wanted(PeerNumber),
     /// The same for datagrams that it should relay to the peer.
     WantedForOther(PeerNumber),
+    /// The kernel has carried further packets to and from a peer, with VXLAN or ESP.
+    KernelTraffic {
+        peer: NodeId,
+        packets: u64,
+        bytes: u64,
+    },
     /// Authenticated packets arrived along another path than the session's.
     Moved {
         /// Local index of the session.
@@ -594,6 +602,8 @@ pub struct Tunnel {
     pub number: PeerNumber,
     /// Path to send along.
     pub path: Option<Path>,
+    /// Path for the datagrams of other pairs. It differs from `path` during a detour.
+    pub transit: Option<Path>,
     /// Newest session, used for encryption.
     pub transport: Option<std::sync::Arc<crate::session::transport::Transport>>,
     /// All sessions that still accept packets.

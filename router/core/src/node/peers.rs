@@ -168,6 +168,11 @@ impl Peers {
                         .on_wanted(now, &peer, roster, &mut events.sessions);
                 }
             }
+            Input::KernelTraffic {
+                peer,
+                packets,
+                bytes,
+            } => self.sessions.on_traffic(&peer, packets, bytes),
             Input::Moved { local_index, from } => {
                 self.sessions
                     .handle_moved(now, local_index, from, roster, &mut events.sessions);

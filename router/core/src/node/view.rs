@@ -113,6 +113,7 @@ pub(super) fn tunnels(replica: &Replica, peers: &Peers, ring: &Ring) -> Vec<Tunn
                 peer: member.id,
                 number: peers.numbers().of(&member.id)?,
                 path: session.and_then(|s| s.path),
+                transit: session.and_then(|s| s.transit),
                 transport: session.map(|s| s.transport.clone()),
                 receivers: receivers.remove(&member.id).unwrap_or_default(),
                 prefixes: prefixes.remove(&member.id).unwrap_or_default(),
@@ -147,6 +148,7 @@ pub(super) fn peer_views(now: Now, peers: &Peers) -> Vec<PeerView> {
                     && peers.sessions().is_at_rest(&id),
                 mtu: session.and_then(|session| mtu.or_else(|| inner_mtu(session))),
                 paths: peers.sessions().paths(&id),
+                lasting_loss: session.and_then(|session| session.lasting_loss),
             }
         })
         .collect()

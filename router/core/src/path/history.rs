@@ -10,12 +10,15 @@ use weft_model::Now;
 pub const LOSS_WINDOW: usize = 32;
 /// Time after which a request counts as lost, unless round trips take longer.
 const LOST_AFTER: Duration = Duration::from_secs(3);
+/// Time by which a network can reorder datagrams.
+const REORDERING: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug)]
 struct Request {
     nonce: u64,
     sent: Now,
     is_answered: bool,
+    is_taken: bool,
 }
 
 /// Requests, oldest first.
@@ -31,6 +34,7 @@ impl History {
             nonce,
             sent: now,
             is_answered: false,
+            is_taken: false,
         });
     }
 
@@ -42,6 +46,21 @@ impl History {
             .find(|request| request.nonce == nonce && !request.is_answered)?;
         request.is_answered = true;
         Some(now.since(request.sent))
+    }
+
+    /// Returns, once for each request that a later one has overtaken, whether it was answered.
+    pub(super) fn take_settled(&mut self) -> Option<bool> {
+        let latest = self.0.get(self.overtaken().checked_sub(1)?)?.sent;
+        let request = self.0.iter_mut().find(|request| !request.is_taken)?;
+        request.is_taken = request.is_answered || latest.since(request.sent) >= REORDERING;
+        request.is_taken.then_some(request.is_answered)
+    }
+
+    /// Excludes all requests so far from [`Self::take_settled`].
+    pub(super) fn dismiss(&mut self) {
+        for request in &mut self.0 {
+            request.is_taken = true;
+        }
     }
 
     /// Time between the first and the last of the requests that follow the last answered one.

@@ -3,6 +3,8 @@
 //! INVARIANT: a path becomes the current one only after an echo reply or a complete handshake
 //! along it. Updates of the peer's addresses and relays never remove the current path.
 
+mod choice;
+mod detours;
 mod known;
 
 use std::cmp::Ordering;
@@ -12,10 +14,15 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
+use self::choice::{Candidate, Current, Preference, Rank, Reason};
+pub(crate) use self::detours::{Permit, Requests};
 use self::known::{Known, Origin};
 use super::Class;
 use crate::path::history::History;
+use crate::path::load::{Capacity, Load, Rate};
 use crate::path::rtt::Rtt;
+use crate::path::suspicion::Suspicion;
+use crate::path::trial::Trial;
 use weft_model::path::{Path, PathInfo, PathState};
 use weft_model::underlay::UnderlayAddr;
 use weft_model::{Backoff, NodeId, Now};
@@ -28,6 +35,8 @@ const MAX_HEARD: usize = 4;
 const MAX_SOURCES: usize = 8;
 /// Most relays that are tried.
 pub(crate) const MAX_RELAYS: usize = 3;
+/// The same in a trial. The nearest relays often share the bad link.
+pub(crate) const MAX_TRIAL_RELAYS: usize = 8;
 /// Interval of echo requests to an address from which the peer was heard. An attacker between the
 /// hosts could choose such an address, so the rate is limited.
 const HEARD_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,6 +54,8 @@ const FROM_TCP_BUSY: Duration = Duration::from_secs(3);
 const FROM_TCP_IDLE: Duration = Duration::from_secs(30);
 /// Interval of echo requests along equal or worse paths, under traffic.
 const OTHERS_BUSY: Duration = Duration::from_secs(120);
+/// Interval of echo requests along avoided paths.
+const AVOIDED_INTERVAL: Duration = Duration::from_secs(2);
 /// Round trips to measure before a path counts as faster than another.
 const SAMPLES: u32 = 3;
 /// How long the current path may take to answer, besides its round-trip time, once the peer sends
@@ -53,6 +64,8 @@ const DOUBT: Duration = Duration::from_millis(200);
 /// Unanswered probes in a row after which a path counts as broken in this direction, although
 /// packets of the peer arrive.
 const ONE_WAY: u32 = 4;
+/// The same on a path that loses single probes.
+const ONE_WAY_IF_LOSING: u32 = 10;
 /// Time that these probes must span, besides the round-trip time.
 const ONE_WAY_AFTER: Duration = Duration::from_millis(350);
 /// Time beyond twice the path's own round trip that shows a queue or a slow host.
@@ -87,6 +100,15 @@ pub(crate) struct Paths {
     last_added: Option<Now>,
     /// Extra time that replies get while this host is slow.
     grace: Duration,
+    rate: Rate,
+    /// When the peer last differed in its relay. A part of the rate then takes other links.
+    peer_elsewhere: Option<Now>,
+    suspicion: Suspicion,
+    trial: Option<Trial>,
+    last_round: Now,
+    last_busy: Now,
+    /// Earliest time for a search for a much faster path.
+    next_search: Now,
 }
 
 impl Paths {
@@ -102,17 +124,20 @@ impl Paths {
         super::class(path, &self.trusted)
     }
 
-    /// Order of preference, lowest first. In each class, paths by the kernel's own choice of source
-    /// address come first, because the administrator's routes prefer them.
-    fn quality(&self, path: Path) -> (Class, bool) {
-        (self.class(path), path.source().is_some())
+    fn preference(&self, path: Path) -> Preference {
+        Preference {
+            class: self.class(path),
+            has_other_source: path.source().is_some(),
+        }
     }
 
-    /// The same order, with the peer's choice first among equal paths.
-    fn rank(&self, path: Path) -> ((Class, bool), bool) {
+    fn rank(&self, path: Path) -> Rank {
         let address = path.udp().map(|to| to.ip().to_canonical());
-        let differs = self.followed.is_some() && address != self.followed;
-        (self.quality(path), differs)
+        Rank {
+            is_avoided: self.is_avoided(path),
+            preference: self.preference(path),
+            differs_from_peer: self.followed.is_some() && address != self.followed,
+        }
     }
 
     /// Prefers this address of the peer to others of its class.
@@ -141,9 +166,14 @@ impl Paths {
 
     /// Replaces the available relays, best first.
     pub(crate) fn set_relays(&mut self, relays: &[NodeId]) {
+        let limit = if self.is_on_trial() {
+            MAX_TRIAL_RELAYS
+        } else {
+            MAX_RELAYS
+        };
         let relays: Vec<Path> = relays
             .iter()
-            .take(MAX_RELAYS)
+            .take(limit)
             .map(|by| Path::Relayed(*by))
             .collect();
         self.replace(Origin::Relay, &relays);
@@ -221,7 +251,7 @@ impl Paths {
         }
 
         for known in &mut rest {
-            if known.origin == origin && Some(known.path) == self.current {
+            if known.origin == origin && (Some(known.path) == self.current || known.is_avoided()) {
                 known.origin = Origin::Heard;
             }
         }
@@ -272,6 +302,10 @@ impl Paths {
     }
 
     fn state(&self, known: &Known) -> PathState {
+        if let Some(probation) = &known.probation {
+            return PathState::Avoided(probation.flaw);
+        }
+
         let has_answered = known.proven.is_some() || known.samples > 0;
         let Some(current) = self.current.filter(|path| *path != known.path) else {
             return match self.current {
@@ -286,7 +320,7 @@ impl Paths {
             (false, _) => PathState::Unanswered,
             // The last request may still be in flight.
             (true, 2..) => PathState::Silent,
-            (true, _) => match self.quality(known.path).cmp(&self.quality(current)) {
+            (true, _) => match self.preference(known.path).cmp(&self.preference(current)) {
                 Ordering::Greater => PathState::Lesser,
                 Ordering::Equal => PathState::NotFaster,
                 Ordering::Less => PathState::OnTrial,
@@ -339,10 +373,10 @@ impl Paths {
         true
     }
 
-    /// Whether a datagram along `path` is no news: the path is known and not better than the
-    /// current one, which has just answered.
+    /// Whether a datagram along `path` is no news: the path is known or relayed, and not better
+    /// than the current one, which has just answered.
     pub(crate) fn is_settled_against(&self, now: Now, path: Path) -> bool {
-        self.look_up(path).is_some()
+        (self.look_up(path).is_some() || path.relay().is_some())
             && self
                 .current
                 .is_some_and(|current| self.rank(current) <= self.rank(path))
@@ -352,8 +386,9 @@ impl Paths {
     /// Adds an address that the peer was heard from. Removes the oldest such address if there are
     /// too many.
     fn add_heard(&mut self, path: Path) {
-        let is_idle =
-            |known: &Known| known.origin == Origin::Heard && Some(known.path) != self.current;
+        let is_idle = |known: &Known| {
+            known.origin == Origin::Heard && Some(known.path) != self.current && !known.is_avoided()
+        };
         let idle = self.known.iter().filter(|known| is_idle(known)).count();
         if idle >= MAX_HEARD
             && let Some(oldest) = self.known.iter().position(is_idle)
@@ -373,8 +408,12 @@ impl Paths {
     /// it.
     pub(crate) fn is_one_way(&self) -> bool {
         self.in_use().is_some_and(|known| {
-            known.missed >= ONE_WAY
-                && known.history.unanswered_for() >= ONE_WAY_AFTER + self.slack()
+            let limit = if known.is_losing() {
+                ONE_WAY_IF_LOSING
+            } else {
+                ONE_WAY
+            };
+            known.missed >= limit && known.history.unanswered_for() >= ONE_WAY_AFTER + self.slack()
         })
     }
 
@@ -391,9 +430,7 @@ impl Paths {
 
     /// Paths along which to send an echo request now.
     pub(crate) fn due(&self, now: Now, activity: Activity) -> Vec<Path> {
-        self.known
-            .iter()
-            .filter(|known| Some(known.path) != self.current)
+        self.others()
             .filter(|known| {
                 self.interval(known, activity)
                     .is_some_and(|interval| !known.is_requested_within(now, interval))
@@ -405,13 +442,17 @@ impl Paths {
     fn interval(&self, known: &Known, activity: Activity) -> Option<Duration> {
         let current = self.in_use()?;
         let backed_off = Backoff::new(REPLACEMENT_INTERVAL, Duration::MAX).delay(known.missed);
-        if known.path == current.path {
-            // Keepalives measure the current path. Measure it faster at first, because the others
-            // are compared with it.
-            return (known.samples < SAMPLES).then_some(backed_off.min(BETTER_BUSY));
-        }
         if activity.silent {
             return Some(silent_interval(known.missed));
+        }
+        if known.is_avoided() {
+            // Other pairs may depend on it, so its failure must show soon.
+            let is_in_doubt = (1..detours::SILENT_AFTER).contains(&known.missed);
+            return Some(if is_in_doubt {
+                known.rtt.slack().max(DOUBT)
+            } else {
+                AVOIDED_INTERVAL
+            });
         }
         if known.origin == Origin::OtherSource {
             return None;
@@ -445,7 +486,7 @@ impl Paths {
     /// Whether to try TCP. An open connection costs both sides, so none is opened or kept only as
     /// an alternative: neither if UDP works, nor beside another connection.
     fn wants_tcp(&self, current: Path) -> bool {
-        self.class(current) > Class::Tcp
+        self.class(current) > Class::Tcp && self.transit() == Some(current)
     }
 
     /// Sets the largest IP packet, in bytes, that the kernel sends along `path` unfragmented.
@@ -491,10 +532,10 @@ impl Paths {
         }
     }
 
-    /// Handles an echo reply along `path`. Returns whether it was requested there, which proves
-    /// that the path works.
+    /// Handles an echo reply along `path`. Returns whether it answers an ordinary request there.
     pub(crate) fn on_echo(&mut self, now: Now, path: Path, nonce: u64) -> bool {
         let current = self.current;
+        let was_out = self.is_one_way();
         let Some(known) = self.find(path) else {
             return false;
         };
@@ -503,14 +544,14 @@ impl Paths {
             return true;
         }
         let Some(rtt) = known.history.on_reply(now, nonce) else {
+            self.on_burst_reply(now, path, nonce);
             return false;
         };
 
-        known.measure(rtt);
-        known.proven = Some(now);
-        known.missed = 0;
+        known.on_answer(now, rtt);
         if current == Some(path) {
             self.unconfirmed = None;
+            self.count_losses(now, was_out);
         }
         true
     }
@@ -524,6 +565,8 @@ impl Paths {
         if let Some(known) = self.find(path) {
             known.proven = Some(now);
             known.missed = 0;
+            // A peer that has restarted could not read the requests before.
+            known.history.dismiss();
         }
 
         let is_lost = self.current.is_none() || is_silent;
@@ -538,57 +581,99 @@ impl Paths {
     fn switch_to(&mut self, path: Path) {
         self.current = Some(path);
         self.unconfirmed = None;
+        self.suspicion = Suspicion::default();
+        self.end_trial();
+
+        for index in 0..self.known.len() {
+            let other = self.known[index].path;
+            let is_lesser = self.preference(other) > self.preference(path);
+            let known = &mut self.known[index];
+            if other == path || is_lesser {
+                known.probation = None;
+                known.left = None;
+            }
+            known.history.dismiss();
+            known.capacity.interrupt();
+            known.capacity.load = Load::Light;
+        }
     }
 
     /// Takes the best working path. Returns whether the path changed.
     pub(crate) fn choose(&mut self, now: Now, activity: Activity) -> bool {
-        let Some(current) = self.in_use() else {
+        let (Some(before), Some((path, reason))) = (self.current, self.decide(now, activity))
+        else {
             return false;
         };
 
-        let slack = self.slack() + DOUBT;
-        let is_doubtful = self.unconfirmed.is_some_and(|at| now.since(at) >= slack);
-        // After an outage any path may answer first. Without traffic, the current one gets time.
-        let is_urgent = activity.silent && activity.busy;
-        let is_gone = is_urgent || is_doubtful;
-
-        // A peer that is down answers nowhere. So a path counts only if it has answered since the
-        // current one was last probed.
-        let since = if is_urgent { current.requested } else { None };
-        let best = self
-            .known
-            .iter()
-            .filter(|known| known.path != current.path)
-            .filter(|known| known.is_proven(now) && known.proven >= since)
-            .min_by_key(|known| (self.rank(known.path), known.shortest()));
-        let Some(best) = best else {
-            return false;
-        };
-
-        let is_faster = self.rank(best.path) == self.rank(current.path)
-            && best.samples >= SAMPLES
-            && current.samples >= SAMPLES
-            && best.is_faster(current);
-        let is_better = self.rank(best.path) < self.rank(current.path);
-        if !is_gone && !is_better && !is_faster {
-            return false;
-        }
-
-        let path = best.path;
-        // Earlier answers along the silent path don't count any more.
-        if is_gone && let Some(silent) = self.find(current.path) {
-            silent.proven = None;
+        self.pause_searches(now, path, reason);
+        match reason {
+            Reason::Gone => {
+                let may_return = self.preference(before) <= self.preference(path);
+                if let Some(silent) = self.find(before) {
+                    // Earlier answers along the silent path don't count any more.
+                    silent.proven = None;
+                    silent.left = may_return.then_some(now);
+                }
+            }
+            Reason::Better(_) => {
+                if let Some(winner) = self.find(path) {
+                    winner.pardon(now);
+                }
+                self.avoid_losers(now, path);
+            }
+            Reason::Preferred | Reason::Faster => {}
         }
         self.switch_to(path);
         true
     }
 
+    /// Collects the facts for [`choice::choose`].
+    fn decide(&self, now: Now, activity: Activity) -> Option<(Path, Reason)> {
+        let current = self.in_use()?;
+        let slack = self.slack() + DOUBT;
+        // One lost probe is no reason to leave a lossy path. Under traffic, further ones follow.
+        let is_doubtful = self.unconfirmed.is_some_and(|at| now.since(at) >= slack)
+            && !(activity.busy && current.is_losing());
+        // After an outage any path may answer first. Without traffic, the current one gets time.
+        let is_urgent = activity.silent && activity.busy;
+
+        // A peer that is down answers nowhere. So a path counts only if it has answered since the
+        // current one was last probed.
+        let since = if is_urgent { current.requested } else { None };
+        let trial = self.trial.as_ref();
+        let candidates: Vec<Candidate> = self
+            .others()
+            .filter(|known| known.is_proven(now) && known.proven >= since)
+            .map(|known| Candidate {
+                path: known.path,
+                rank: self.rank(known.path),
+                shortest: known.shortest(),
+                is_faster: known.samples.min(current.samples) >= SAMPLES
+                    && known.is_faster(current),
+                comparison: trial
+                    .map(|trial| trial.compare(known.path))
+                    .unwrap_or_default(),
+            })
+            .collect();
+
+        let current = Current {
+            rank: self.rank(current.path),
+            is_gone: is_urgent || is_doubtful,
+            is_detour: self.is_detour(),
+            trial: trial.map(|trial| trial.cause),
+        };
+        choice::choose(current, &candidates)
+    }
+
     /// Drops all measurements: the sessions are gone, or this host has moved.
     pub(crate) fn invalidate(&mut self, now: Now) {
+        self.end_trial();
         for known in &mut self.known {
             known.proven = None;
             known.requested = None;
             known.history = History::default();
+            known.capacity = Capacity::default();
+            known.last_loss = None;
             known.missed = 0;
         }
         self.unconfirmed.get_or_insert(now);
@@ -601,12 +686,19 @@ impl Paths {
             *known = Known::new(known.path, known.origin);
         }
         self.followed = None;
+        self.suspicion = Suspicion::default();
+        self.trial = None;
         self.unconfirmed = None;
     }
 
     /// Round-trip time of the current path.
     pub(crate) fn rtt(&self) -> Rtt {
         self.in_use().map(|known| known.rtt).unwrap_or_default()
+    }
+
+    /// Number of round trips that were measured along the current path.
+    pub(crate) fn samples(&self) -> u32 {
+        self.in_use().map_or(0, |known| known.samples)
     }
 
     pub(crate) fn set_grace(&mut self, grace: Duration) {
@@ -634,6 +726,12 @@ impl Paths {
     /// Measurements of the current path.
     fn in_use(&self) -> Option<&Known> {
         self.look_up(self.current?)
+    }
+
+    fn others(&self) -> impl Iterator<Item = &Known> {
+        self.known
+            .iter()
+            .filter(|known| Some(known.path) != self.current)
     }
 
     fn find(&mut self, path: Path) -> Option<&mut Known> {

@@ -1,8 +1,9 @@
-//! One limit for the probes and handshakes with which a host reacts to silent peers. Peers also
-//! seem silent when hosts are overloaded, and an unlimited reaction would keep them so.
+//! Limits for the probes and handshakes with which a host reacts to silent or lossy peers. Peers
+//! also seem so when hosts are overloaded, and an unlimited reaction would keep them overloaded.
 
 use std::time::Duration;
 
+use crate::path::paths::Permit;
 use weft_model::path::Path;
 use weft_model::{Now, Quota, TokenBucket};
 
@@ -60,6 +61,43 @@ impl Budget {
         let tokens = cost as u64 * u64::from(stretch);
         self.bucket.spend(QUOTA, now, tokens);
         true
+    }
+}
+
+/// Requests that watch for loss, on all links together.
+const WATCH_QUOTA: Quota = Quota::one_per(Duration::from_millis(25), 200);
+/// Requests of trials and probations. A trial that has begun can overdraw it.
+const TRIAL_QUOTA: Quota = Quota::one_per(Duration::from_millis(20), TRIAL_BURST);
+const TRIAL_BURST: u64 = 60_000;
+const MAX_TRIALS: usize = 3;
+
+/// The limits for measuring paths that work. They are separate, so that failover never waits.
+#[derive(Default)]
+pub(super) struct Measuring {
+    watch: TokenBucket,
+    trial: TokenBucket,
+    /// Number of links with a trial.
+    pub(super) trials: usize,
+}
+
+impl Measuring {
+    pub(super) fn take_watch(&mut self, now: Now) -> bool {
+        self.watch.take(WATCH_QUOTA, now, 1)
+    }
+
+    /// Loss hurts most, so one trial and half of the requests are reserved for it.
+    pub(super) fn permit(&self, now: Now, detours: bool) -> Permit {
+        let has_plenty = self.trial.exceeds(TRIAL_QUOTA, now, TRIAL_BURST / 2);
+        Permit {
+            detours,
+            loss_trial: self.trials < MAX_TRIALS && self.trial.exceeds(TRIAL_QUOTA, now, 0),
+            delay_trial: self.trials + 1 < MAX_TRIALS && has_plenty,
+            probation: has_plenty,
+        }
+    }
+
+    pub(super) fn spend_on_burst(&mut self, now: Now, requests: u8) {
+        self.trial.spend(TRIAL_QUOTA, now, requests.into());
     }
 }
 

@@ -30,6 +30,8 @@ pub struct SessionConfig {
     pub generation: Generation,
     /// Relay datagrams of others.
     pub relay: bool,
+    /// Leave a path that works for a clearly better one.
+    pub detours: bool,
     /// Trusted underlay networks. Paths in them are preferred, and unencrypted VXLAN is permitted
     /// there.
     pub trusted_subnets: Vec<IpNet>,
@@ -108,6 +110,8 @@ pub enum SessionEvent {
     Path { peer: NodeId, path: Path },
     /// The path MTU to a peer changed: see [`SessionInfo::mtu`].
     Mtu { peer: NodeId },
+    /// [`SessionInfo::transit`], [`SessionInfo::lasting_loss`] or the distance has changed.
+    Quality { peer: NodeId },
     /// A peer reports the address at which it sees this host.
     SeenAt {
         peer: NodeId,
@@ -168,6 +172,10 @@ impl SessionEvent {
 pub struct SessionInfo {
     pub peer: NodeId,
     pub path: Option<Path>,
+    /// Path for the datagrams of other pairs. It differs from `path` during a detour.
+    pub transit: Option<Path>,
+    /// Loss in percent that no other path avoids.
+    pub lasting_loss: Option<u8>,
     /// Smoothed round-trip time.
     pub rtt: Option<Duration>,
     /// Largest inner packet that fits the path, in bytes; `None` until the kernel has reported its

@@ -16,12 +16,14 @@
 //! through which a complete handshake went.
 
 mod path;
+mod quality;
 mod watch;
 
 use std::collections::VecDeque;
-use std::ops::BitOrAssign;
+use std::ops::AddAssign;
 use std::sync::Arc;
 
+use self::quality::Quality;
 use super::SessionEvent;
 use super::cookie::Cookie;
 use super::drops::DropReason;
@@ -32,6 +34,7 @@ use super::registry::Registry;
 use super::starts::Starts;
 use super::timers::{Dial, KEEP_REPLACED, KEEPALIVE_BUSY, OUTAGE, SIMULTANEOUS, YIELD_TIME};
 use super::transport::{Counters, Transport};
+use crate::path::distance::Distance;
 use crate::path::paths::Paths;
 use weft_model::objects::Abilities;
 use weft_model::path::Path;
@@ -69,7 +72,8 @@ struct Passed {
     /// Any datagram arrived.
     received: bool,
     /// Inner packets, in either direction.
-    packets: bool,
+    packets: u64,
+    bytes: u64,
     relayed: bool,
 }
 
@@ -108,16 +112,18 @@ impl Live {
         let before = std::mem::replace(&mut self.seen, now);
         Passed {
             received: now.rx_datagrams != before.rx_datagrams,
-            packets: now.tx_packets + now.rx_packets != before.tx_packets + before.rx_packets,
+            packets: now.tx_packets + now.rx_packets - before.tx_packets - before.rx_packets,
+            bytes: now.tx_bytes + now.rx_bytes - before.tx_bytes - before.rx_bytes,
             relayed: now.rx_relayed != before.rx_relayed,
         }
     }
 }
 
-impl BitOrAssign for Passed {
-    fn bitor_assign(&mut self, other: Self) {
+impl AddAssign for Passed {
+    fn add_assign(&mut self, other: Self) {
         self.received |= other.received;
-        self.packets |= other.packets;
+        self.packets += other.packets;
+        self.bytes += other.bytes;
         self.relayed |= other.relayed;
     }
 }
@@ -230,6 +236,8 @@ pub(super) struct Link {
     /// The peer sees this host at an address that is not its own. Only regular traffic keeps a NAT
     /// mapping alive.
     behind_nat: bool,
+    pub(super) distance: Distance,
+    reported_quality: Quality,
 }
 
 impl Link {
@@ -264,6 +272,8 @@ impl Link {
             silent: false,
             offered: None,
             behind_nat: false,
+            distance: Distance::default(),
+            reported_quality: Quality::default(),
         }
     }
 
@@ -533,7 +543,7 @@ impl Link {
         out: &mut Vec<SessionEvent>,
     ) -> bool {
         self.last_used = now;
-        self.seal(kind, body, None, registry, out)
+        self.seal(kind, body, self.paths.transit(), registry, out)
     }
 
     /// See [`Self::behind_nat`].

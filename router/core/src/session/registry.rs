@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
-use super::SessionEvent;
-use super::budget::{Budget, Cost, Urgency};
+use super::budget::{Budget, Cost, Measuring, Urgency};
 use super::drops::Drops;
 use super::link::Live;
+use super::{SessionConfig, SessionEvent};
 use crate::crypto::Random;
 use weft_model::{NodeId, Now};
 
@@ -37,20 +37,28 @@ pub(super) struct Registry {
     /// All peers fell silent a few seconds ago.
     pub(super) is_isolated: bool,
     pub(super) budget: Budget,
+    pub(super) measuring: Measuring,
+    /// See [`SessionConfig::detours`].
+    pub(super) detours: bool,
+    /// A service prefers near backends, so idle links measure their round trip too.
+    pub(super) needs_distances: bool,
     indices: BTreeMap<u32, NodeId>,
 }
 
 impl Registry {
-    pub(super) fn new(me: NodeId, random: Random, trusted: Arc<[IpNet]>) -> Self {
+    pub(super) fn new(me: NodeId, random: Random, config: &SessionConfig) -> Self {
         Self {
             me,
             random,
             drops: Drops::default(),
-            trusted,
+            trusted: config.trusted_subnets.as_slice().into(),
             own: Vec::new(),
             stretch: 1,
             is_isolated: false,
             budget: Budget::default(),
+            measuring: Measuring::default(),
+            detours: config.detours,
+            needs_distances: false,
             indices: BTreeMap::new(),
         }
     }

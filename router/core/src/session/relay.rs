@@ -7,6 +7,8 @@
 //! the one through which it reaches the recipient itself. There are never more than two, whatever
 //! the paths of others are.
 
+use std::time::Duration;
+
 use super::drops::DropReason;
 use super::link::Link;
 use super::{SessionEvent, Sessions, Trust};
@@ -46,7 +48,7 @@ impl Sessions {
         };
         let is_direct = link
             .paths
-            .current()
+            .transit()
             .is_some_and(|path| path.direct().is_some());
         if !is_direct {
             return false;
@@ -86,7 +88,7 @@ impl Sessions {
             .ok_or(DropReason::NotRelayed)?;
         let path = self.links.get(&to).and_then(|link| {
             link.current.as_ref()?;
-            link.paths.current()
+            link.paths.transit()
         });
         let Some(path) = path else {
             self.dial_for_other(now, &to, trust, out);
@@ -139,6 +141,10 @@ impl Sessions {
 
     /// Members that can relay to `peer`: they have the right and a direct path. Nearest first.
     pub(super) fn relays_for(&self, peer: &NodeId, trust: &impl Trust) -> Vec<NodeId> {
+        let reach = self
+            .links
+            .get(peer)
+            .map_or(Duration::MAX, |link| link.paths.relay_reach());
         let mut relays: Vec<_> = self
             .links
             .active()
@@ -150,9 +156,10 @@ impl Sessions {
             })
             .filter(|link| {
                 link.paths
-                    .current()
+                    .transit()
                     .is_some_and(|path| path.direct().is_some())
             })
+            .filter(|link| link.paths.shortest() <= Some(reach))
             .map(|link| (link.rtt(), link.peer))
             .collect();
         relays.sort();

@@ -158,6 +158,7 @@ fn config(generation: u64) -> SessionConfig {
         cipher: Cipher::Aes256Gcm,
         generation: Generation(generation),
         relay: true,
+        detours: true,
         esp: false,
         trusted_subnets: Vec::new(),
         vm: VmGeneration::default(),

@@ -71,6 +71,8 @@ pub(super) const SIMULTANEOUS: Duration = Duration::from_secs(5);
 /// How long a cookie is used. The peer accepts it for at least this long.
 pub(super) const COOKIE_USE: Duration = Duration::from_secs(50);
 
+/// Intervals at which an idle link measures the distance to its peer.
+pub(super) const DISTANCE_PROBES: Backoff = Backoff::new(POLL, Duration::from_secs(60));
 const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 
 /// Keepalive interval of an idle link, for a node with so many sessions.

@@ -351,6 +351,16 @@ fn of_peers(registry: &mut Registry, peers: &[PeerRow]) {
         "peer_relayed",
         "1 if another host relays packets to the peer",
     );
+    let detour = gauges(
+        registry,
+        "peer_detour",
+        "1 if packets to the peer avoid a lossy or slow path",
+    );
+    let lasting_loss = gauges(
+        registry,
+        "peer_lasting_loss_ratio",
+        "Lasting loss to the peer that no other path avoids",
+    );
 
     for peer in peers {
         let labels = vec![("peer", peer.name.to_string())];
@@ -366,6 +376,12 @@ fn of_peers(registry: &mut Registry, peers: &[PeerRow]) {
         relayed
             .get_or_create(&labels)
             .set(f64::from(peer.relay.is_some()));
+        detour
+            .get_or_create(&labels)
+            .set(f64::from(peer.detour.is_some()));
+        lasting_loss
+            .get_or_create(&labels)
+            .set(f64::from(peer.lasting_loss_percent.unwrap_or(0)) / 100.0);
 
         for (counters, count) in [
             (&sent, peer.tx_bytes),

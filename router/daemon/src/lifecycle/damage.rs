@@ -86,6 +86,7 @@ fn found(identity: Identity, disk: &Disk) {
         names: Vec::new(),
         tcp_port: None,
         relay: false,
+        detours: false,
         trusted_subnets: Vec::new(),
         esp: Esp::Unasked,
         vm: VmGeneration::default(),

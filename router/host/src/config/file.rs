@@ -31,7 +31,7 @@ type Setter = fn(&mut FileConfig, &Value<'_>) -> Result<()>;
 const PORTS: RangeInclusive<u16> = 1..=u16::MAX;
 
 /// All keys, each with the function that reads its value.
-pub(super) const KEYS: [(&str, Setter); 29] = [
+pub(super) const KEYS: [(&str, Setter); 30] = [
     ("name", |to, v| {
         put(&mut to.options.name, typed::node_name(&v.text()?))
     }),
@@ -55,6 +55,10 @@ pub(super) const KEYS: [(&str, Setter); 29] = [
     }),
     ("relay", |to, v| {
         to.options.no_relay = !v.switch()?;
+        Ok(())
+    }),
+    ("detours", |to, v| {
+        to.options.no_detours = !v.switch()?;
         Ok(())
     }),
     ("local-discovery", |to, v| {
@@ -228,6 +232,7 @@ pub(super) fn lookup(name: &str) -> Result<(&'static str, Setter, bool)> {
     let (name, negated) = match lower.as_str() {
         // Names of the flags are accepted as well.
         "no-relay" => ("relay", true),
+        "no-detours" => ("detours", true),
         "no-local-discovery" => ("local-discovery", true),
         "trusted-subnet" => ("trusted-subnets", false),
         name => (name, false),

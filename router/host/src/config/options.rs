@@ -90,6 +90,9 @@ pub struct Options {
     /// Don't relay packets between nodes that can't reach each other directly
     #[arg(long)]
     pub no_relay: bool,
+    /// Keep a lossy or slow path for as long as it answers, instead of taking a detour
+    #[arg(long)]
+    pub no_detours: bool,
     /// Don't search the local networks (broadcast) for nodes whose addresses have changed
     #[arg(long)]
     pub no_local_discovery: bool,

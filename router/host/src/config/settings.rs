@@ -83,7 +83,7 @@ impl Key {
     }
 
     fn has_negated_flag(self) -> bool {
-        matches!(self.0, "relay" | "local-discovery")
+        matches!(self.0, "relay" | "detours" | "local-discovery")
     }
 
     fn field(self) -> String {

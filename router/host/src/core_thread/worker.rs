@@ -278,6 +278,18 @@ impl Worker {
                 self.probes = devices;
                 self.node.handle(now, input, out);
             }
+            Message::KernelTraffic {
+                peer,
+                packets,
+                bytes,
+            } => {
+                let input = Input::KernelTraffic {
+                    peer,
+                    packets,
+                    bytes,
+                };
+                self.node.handle(now, input, out);
+            }
             Message::Esp(state) => self.node.handle(now, Input::Esp(state), out),
             Message::EspPort(peer, from) => {
                 self.node.handle(now, Input::EspPort { peer, from }, out);
@@ -514,6 +526,7 @@ impl Worker {
                 id: tunnel.peer,
                 transport: tunnel.transport,
                 path: tunnel.path,
+                transit: tunnel.transit,
                 prefixes: tunnel.prefixes,
                 mtu: tunnel.mtu,
             })

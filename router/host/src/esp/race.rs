@@ -114,6 +114,7 @@ fn start_carriers(testbed: &Testbed, cipher: Cipher) -> Result<[Carrier; 2]> {
                 id: ids[other],
                 transport: Some(transport.clone()),
                 path: Some(SocketAddr::from((to.underlay, PORT)).into()),
+                transit: None,
                 prefixes: vec![Ipv4Net::new(OWN[other], 16)?.trunc()],
                 mtu: u16::try_from(mtu).ok(),
             }],

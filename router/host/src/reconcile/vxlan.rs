@@ -9,7 +9,8 @@ use tracing::{info, warn};
 use weft_carrier::{CarrierEvent, VxlanProbes};
 use weft_core::carriers::{DeviceDown, Devices};
 use weft_kernel::{
-    EspPlan, EspPort, Host, InstalledEspKeys, KernelError, KernelWarning, WeftNetns, nft, plan_esp,
+    CarrierTraffic, EspPlan, EspPort, Host, InstalledEspKeys, KernelError, KernelWarning,
+    WeftNetns, nft, plan_esp,
 };
 use weft_model::carrier::{EspState, VxlanView};
 use weft_model::layout::{VXLAN_CARRIER, VXLAN_CARRIER6, VXLAN_CARRIERS};
@@ -30,30 +31,38 @@ pub fn close_unguarded(weft_netns: &WeftNetns, host: &Host) {
 }
 
 /// Reports peers whose VXLAN traffic arrives. The kernel handles it without weft, but the sessions
-/// must stay in use, so that a silent peer is noticed as fast as on other carriers.
+/// must stay in use, so that silence and loss are noticed as fast as on other carriers.
 pub async fn watch_traffic(core: Core, weft_netns: Arc<WeftNetns>) {
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
-    let mut known = BTreeMap::new();
+    let mut known: Option<BTreeMap<[u8; 6], CarrierTraffic>> = None;
     loop {
         ticks.tick().await;
         let Some(vxlan) = core.view().and_then(|view| view.vxlan.clone()) else {
             continue;
         };
         let weft_netns = weft_netns.clone();
-        let read = tokio::task::spawn_blocking(move || nft::vxlan_received(&weft_netns));
-        let Ok(Ok(received)) = read.await else {
+        let read = tokio::task::spawn_blocking(move || nft::vxlan_traffic(&weft_netns));
+        let Ok(Ok(counted)) = read.await else {
             continue;
         };
 
+        // The first reading includes the traffic of earlier daemons.
+        let earlier = known.as_ref().unwrap_or(&counted);
         for peer in vxlan.peers {
-            let count = received.get(&peer.mac).copied().unwrap_or(0);
+            let [before, now] =
+                [earlier, &counted].map(|all| all.get(&peer.mac).copied().unwrap_or_default());
             // The table may have been replaced, which resets its counters.
-            if count > 0 && known.get(&peer.mac) != Some(&count) {
-                let wanted = CarrierEvent::Wanted(peer.number);
-                core.tell(Message::Carrier(wanted));
+            if now.rx_packets > 0 && now.rx_packets != before.rx_packets {
+                core.tell(Message::Carrier(CarrierEvent::Wanted(peer.number)));
+                let growth = |of: fn(CarrierTraffic) -> u64| of(now).saturating_sub(of(before));
+                core.tell(Message::KernelTraffic {
+                    peer: peer.id,
+                    packets: growth(|all| all.tx_packets + all.rx_packets),
+                    bytes: growth(|all| all.tx_bytes + all.rx_bytes),
+                });
             }
         }
-        known = received;
+        known = Some(counted);
     }
 }
 

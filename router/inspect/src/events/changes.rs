@@ -64,6 +64,7 @@ struct PeerPath {
     carrier_why: String,
     /// Path in use.
     path: Option<String>,
+    detour: Option<String>,
     /// Other paths that don't answer at the moment.
     silent: BTreeSet<String>,
 }
@@ -201,11 +202,14 @@ impl Snapshot {
             if let (Some(from), Some(to)) = (&old.path, &new.path)
                 && from != to
             {
-                let why = if new.silent.contains(from) {
-                    format!("{from} does not answer")
-                } else {
-                    format!("{to} is better")
-                };
+                let why =
+                    if let Some(why) = new.detour.as_ref().filter(|_| new.detour != old.detour) {
+                        why.clone()
+                    } else if new.silent.contains(from) {
+                        format!("{from} does not answer")
+                    } else {
+                        format!("{to} is better")
+                    };
                 all.push(EventKind::PathChanged {
                     peer: peer.clone(),
                     from: from.clone(),
@@ -321,6 +325,7 @@ fn peer_path(row: &PeerRow) -> PeerPath {
         carrier: row.carrier.clone(),
         carrier_why: row.carrier_why.clone(),
         path: in_use.map(describe_path),
+        detour: row.detour.clone(),
         silent: silent.map(describe_path).collect(),
     }
 }

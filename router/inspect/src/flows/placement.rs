@@ -354,6 +354,7 @@ mod tests {
             to: to.short(),
             by: Some("udp".to_owned()),
             relay: None,
+            detour: None,
             tcp: false,
             rtt: Some(rtt),
             loss: None,

@@ -111,5 +111,8 @@ fn step(row: &PeerRow, me: &str) -> Step {
     if let Some(mtu) = row.mtu {
         text += &format!(", MTU {mtu}");
     }
+    if let Some(why) = &row.detour {
+        text += &format!("; a detour, because {why}");
+    }
     Stage::Path.fine(me, text)
 }

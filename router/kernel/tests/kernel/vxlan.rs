@@ -339,8 +339,8 @@ fn takes_from_the_peer_alone(lab: &mut Lab, own: &str, home: &str, other: &str) 
     let first = sender.arrived(lab);
     assert!(first >= 3, "the peer gets in: {first} {}", chain());
     // Packets are counted per peer.
-    let received = nft::vxlan_received(lab.weft_netns()).unwrap();
-    assert!(received[&by.mac] >= 3, "{received:?}");
+    let received = nft::vxlan_traffic(lab.weft_netns()).unwrap();
+    assert!(received[&by.mac].rx_packets >= 3, "{received:?}");
     sender.send(home, OTHER_MAC);
     assert_eq!(first, sender.arrived(lab), "another MAC: {}", chain());
     sender.leave(home);

@@ -33,6 +33,9 @@ pub struct HostPath {
     /// Name of the relay, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay: Option<String>,
+    /// The reason for a detour, as text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detour: Option<String>,
     /// The path is a TCP connection.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tcp: bool,
@@ -54,6 +57,9 @@ pub struct Reached {
     /// Short id of the relay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay: Option<String>,
+    /// The reason for a detour, as text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detour: Option<String>,
     /// The path is a TCP connection.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tcp: bool,

@@ -90,6 +90,7 @@ function hosts(look, containers, events, rate) {
 
 function way(peer) {
   if (peer.idle) return 'on demand';
+  if (peer.detour) return `${way({ ...peer, detour: undefined })}, because ${peer.detour}`;
   if (peer.relay) return `through ${peer.relay}`;
   return peer.path ? `${peer.path}${peer.tcp ? ' (TCP)' : ''}` : undefined;
 }

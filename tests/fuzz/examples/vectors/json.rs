@@ -149,6 +149,7 @@ fn answers() -> Vec<Json> {
         repair: (!ok).then(|| "weft run --name web -- CMD".to_owned()),
     };
     let reached = |by: Option<&str>| Reached {
+        detour: None,
         to: identity(2).id().short(),
         by: by.map(str::to_owned),
         relay: by.map(|_| identity(3).id().short()),

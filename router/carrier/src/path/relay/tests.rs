@@ -56,6 +56,7 @@ fn entry(number: PeerNumber, transport: &Arc<Transport>, path: Path) -> PeerEntr
         id: transport.peer(),
         transport: Some(transport.clone()),
         path: Some(path),
+        transit: None,
         prefixes: vec!["10.32.0.0/12".parse().unwrap()],
         mtu: Some(MTU),
     }

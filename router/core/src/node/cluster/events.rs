@@ -115,6 +115,10 @@ impl Cluster {
             SessionEvent::Packet { .. } => {}
             SessionEvent::Heard { peer } => self.peers.on_heard(now, peer),
             SessionEvent::Rtt { .. } => self.peers.update_rtts(),
+            SessionEvent::Quality { .. } => {
+                self.changes.mark_tunnels();
+                self.changes.mark_view();
+            }
             SessionEvent::Deaf { .. } => self.changes.mark_view(),
             SessionEvent::Silent { peer } => self.peers.set_silent(peer, true, &mut self.changes),
             SessionEvent::Answering { peer } => {

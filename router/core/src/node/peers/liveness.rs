@@ -139,17 +139,24 @@ impl Peers {
         self.membership.set_rtts(rtts.collect());
     }
 
-    /// Warnings that this host is too slow, or that peers can't hear it.
+    /// Warnings that this host is too slow, that peers can't hear it, or that packets are lost.
     pub(in crate::node) fn strains(&self, replica: &Replica) -> Vec<ClusterWarning> {
         // An overloaded host can't judge its peers.
         if self.membership.is_overloaded() {
             return vec![ClusterWarning::Overloaded];
         }
 
-        let deaf = self.sessions.peers().filter(|session| session.is_deaf);
-        deaf.map(|session| ClusterWarning::PeerDeaf {
-            node: replica.describe_node(&session.peer),
-        })
-        .collect()
+        let warnings = self.sessions.peers().filter_map(|session| {
+            let node = || replica.describe_node(&session.peer);
+            if session.is_deaf {
+                return Some(ClusterWarning::PeerDeaf { node: node() });
+            }
+            let percent = session.lasting_loss?;
+            Some(ClusterWarning::PacketLoss {
+                node: node().name?,
+                percent,
+            })
+        });
+        warnings.collect()
     }
 }

@@ -11,6 +11,7 @@ use crate::secrets::Secrets;
 use crate::session::transport::Transport;
 use crate::sync::roster_frame;
 use crate::vm::VmGeneration;
+use weft_model::objects::{Prefer, Service};
 use weft_model::path::Path;
 use weft_model::wire::Message;
 use weft_model::{NodeId, Now};
@@ -72,6 +73,12 @@ impl Peers {
             self.sessions
                 .send(now, id, &message, roster, &mut self.events.sessions);
         }
+    }
+
+    /// Measures the distances to peers for later views, if one of these services needs them.
+    pub(in crate::node) fn measure_distances_for(&mut self, services: &[Arc<Service>]) {
+        let is_needed = services.iter().any(|one| one.prefers() == Prefer::Near);
+        self.sessions.set_needs_distances(is_needed);
     }
 
     pub(in crate::node) fn renew_session(&mut self, now: Now, peer: &NodeId) {

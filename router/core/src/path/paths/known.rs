@@ -3,15 +3,27 @@
 use std::time::Duration;
 
 use crate::path::history::History;
+use crate::path::load::{Capacity, Load};
 use crate::path::mtu::Mtu;
+use crate::path::probation::Probation;
 use crate::path::rtt::Rtt;
 use weft_model::Now;
 use weft_model::path::Path;
 
 /// How long an answer proves that a path works.
 const PROOF: Duration = Duration::from_secs(5);
-/// Number of round trips per group. The current and the previous group count.
-const WINDOW: u32 = 8;
+/// Fewest round trips per group, and its shortest time. The current and the previous group count.
+const GROUP_SIZE: u32 = 3;
+const GROUP_TIME: Duration = Duration::from_secs(12);
+/// The same under load. A delay that never shrinks in this time belongs to the route.
+const QUEUED_GROUP_TIME: Duration = Duration::from_secs(60);
+/// How long several lost probes make further ones unsurprising.
+const LOSSY_FOR: Duration = Duration::from_secs(120);
+/// Time without an answer, after a path was left, that counts as an outage.
+const OUTAGE: Duration = Duration::from_secs(3);
+/// Outages that make a path unsteady, if no longer time lies between them.
+const MAX_OUTAGES: u32 = 3;
+const OUTAGE_GAP: Duration = Duration::from_secs(300);
 /// A path must be faster by this much to be worth a change.
 const FASTER: Duration = Duration::from_millis(2);
 
@@ -37,6 +49,10 @@ pub(super) struct Known {
     /// Shortest round trips of the current and the previous group. Longer ones say more about the
     /// load of the hosts than about the path.
     pub(super) shortest: [Option<Duration>; 2],
+    /// Start of the current group, and the number of samples before it.
+    group: (Now, u32),
+    /// The last round trips, newest first.
+    recent: [Duration; 3],
     /// Shortest round trip ever.
     pub(super) minimum: Duration,
     pub(super) samples: u32,
@@ -48,6 +64,14 @@ pub(super) struct Known {
     pub(super) missed: u32,
     pub(super) history: History,
     pub(super) mtu: Mtu,
+    pub(super) capacity: Capacity,
+    pub(super) last_loss: Option<Now>,
+    /// When its silence forced a change, unless it has answered since.
+    pub(super) left: Option<Now>,
+    /// Number of recent outages, and the time of the last one.
+    outages: (u32, Now),
+    /// Present while the path is avoided.
+    pub(super) probation: Option<Probation>,
 }
 
 impl Known {
@@ -64,6 +88,13 @@ impl Known {
             missed: 0,
             history: History::default(),
             mtu: super::super::initial_mtu(path),
+            group: (Now::default(), 0),
+            recent: [Duration::MAX; 3],
+            capacity: Capacity::default(),
+            last_loss: None,
+            left: None,
+            outages: (0, Now::default()),
+            probation: None,
         }
     }
 
@@ -76,16 +107,66 @@ impl Known {
         self.requested.is_some_and(|at| now.since(at) < time)
     }
 
-    pub(super) fn measure(&mut self, rtt: Duration) {
+    pub(super) fn is_avoided(&self) -> bool {
+        self.probation.is_some()
+    }
+
+    /// Stops avoiding a path that has proven to be good.
+    pub(super) fn pardon(&mut self, now: Now) {
+        if let Some(rate) = self.probation.take().and_then(|ended| ended.blamed_rate) {
+            self.capacity.set_limit(now, rate);
+        }
+    }
+
+    /// Whether it lost single probes shortly before its last one.
+    pub(super) fn is_losing(&self) -> bool {
+        let both = self.requested.zip(self.last_loss);
+        both.is_some_and(|(requested, loss)| requested.since(loss) < LOSSY_FOR)
+    }
+
+    /// Counts an outage once it has lasted. Returns whether it is one too many.
+    pub(super) fn count_outage(&mut self, now: Now) -> bool {
+        if self.left.take_if(|at| now.since(*at) >= OUTAGE).is_none() {
+            return false;
+        }
+
+        let (count, last) = self.outages;
+        let earlier = if now.since(last) < OUTAGE_GAP {
+            count
+        } else {
+            0
+        };
+        self.outages = (earlier + 1, now);
+        earlier + 1 >= MAX_OUTAGES
+    }
+
+    pub(super) fn on_answer(&mut self, now: Now, rtt: Duration) {
+        self.proven = Some(now);
+        self.missed = 0;
+        self.left = None;
         self.rtt.sample(rtt);
         self.minimum = self.minimum.min(rtt);
 
-        if self.samples.is_multiple_of(WINDOW) {
+        // The pair's own queue must not become the path's round trip.
+        let (since, earlier) = self.group;
+        let time = match self.capacity.load {
+            Load::Light => GROUP_TIME,
+            Load::Queued => QUEUED_GROUP_TIME,
+            Load::AtLimit => Duration::MAX,
+        };
+        if self.samples - earlier >= GROUP_SIZE && now.since(since) >= time {
             self.shortest = [None, self.shortest[0]];
+            self.group = (now, self.samples);
         }
         let current = &mut self.shortest[0];
         *current = Some(current.map_or(rtt, |shortest| shortest.min(rtt)));
         self.samples = self.samples.saturating_add(1);
+
+        self.recent.rotate_right(1);
+        self.recent[0] = rtt;
+        let recent = self.recent.into_iter().fold(rtt, Duration::min);
+        self.capacity
+            .on_rtt(now, recent, self.shortest().unwrap_or(rtt));
     }
 
     pub(super) fn shortest(&self) -> Option<Duration> {
@@ -97,6 +178,8 @@ impl Known {
         let (Some(mine), Some(theirs)) = (self.shortest(), other.shortest()) else {
             return false;
         };
-        mine + FASTER < theirs && mine * 5 < theirs * 4
+        // Its samples are older, and may be from before a queue that both paths share.
+        let is_still_faster = self.recent[0] * 5 < theirs * 4;
+        mine + FASTER < theirs && is_still_faster
     }
 }

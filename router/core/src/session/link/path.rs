@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{Link, Unanswered};
 use crate::path::headers;
-use crate::path::paths::{Activity, MAX_RELAYS};
+use crate::path::paths::{Activity, MAX_RELAYS, MAX_TRIAL_RELAYS};
 use crate::session::budget::{Cost, Urgency};
 use crate::session::registry::Registry;
 use crate::session::timers::KEEPALIVE_BUSY;
@@ -51,7 +51,7 @@ impl Link {
         self.send_echo_request(now, path, registry, out);
     }
 
-    fn send_echo_request(
+    pub(super) fn send_echo_request(
         &mut self,
         now: Now,
         path: Path,
@@ -76,6 +76,7 @@ impl Link {
         if self.paths.current() == Some(from) || self.current.is_none() {
             return;
         }
+        self.paths.on_arrival(now, from);
         if !self.is_unresponsive() && self.paths.is_settled_against(now, from) {
             return;
         }
@@ -111,7 +112,7 @@ impl Link {
     }
 
     /// Offers relays, nearest first. If there are too many, the nearest are tried, and one random
-    /// other each time.
+    /// other each time. A trial gets a random sample.
     pub(in crate::session) fn offer_relays(
         &mut self,
         now: Now,
@@ -121,7 +122,11 @@ impl Link {
         self.offered = Some(now);
         self.paths.add_sources(&registry.own);
 
-        if relays.len() > MAX_RELAYS {
+        if self.paths.is_on_trial() {
+            while relays.len() > MAX_TRIAL_RELAYS {
+                relays.remove(registry.random.range(relays.len() as u64) as usize);
+            }
+        } else if relays.len() > MAX_RELAYS {
             let others = relays.len() - (MAX_RELAYS - 1);
             let drawn = registry.random.range(others as u64) as usize;
             relays.swap(MAX_RELAYS - 1, MAX_RELAYS - 1 + drawn);
@@ -131,12 +136,16 @@ impl Link {
 
     /// Whether the link needs a relay, or a better one.
     pub(in crate::session) fn wants_relay(&self, now: Now) -> bool {
+        if self.paths.is_on_trial() {
+            return self.paths.wants_rivals();
+        }
+
         let is_relayed = self
             .paths
             .current()
             .is_some_and(|path| path.relay().is_some());
         let wanted = match self.current {
-            Some(_) => self.is_unresponsive() || is_relayed,
+            Some(_) => self.is_unresponsive() || (is_relayed && !self.paths.is_detour()),
             None => self.dial.is_some_and(|dial| {
                 !dial.is_for_other && dial.tries as usize >= self.paths.direct()
             }),
@@ -190,7 +199,14 @@ impl Link {
 
         let activity = self.activity(now);
         for path in self.paths.due(now, activity) {
-            if registry.spend(now, Cost::of_probe(path), self.urgency(now)) {
+            // Avoided paths must not use up the reserve for failover.
+            let can_wait = self.paths.is_avoided(path) && !activity.silent;
+            let urgency = if can_wait {
+                Urgency::Idle
+            } else {
+                self.urgency(now)
+            };
+            if registry.spend(now, Cost::of_probe(path), urgency) {
                 self.send_echo_request(now, path, registry, out);
             }
         }
@@ -255,7 +271,8 @@ impl Link {
 
     /// Longest datagram that this peer can relay.
     pub(in crate::session) fn relay_capacity(&self) -> Option<u16> {
-        self.inner_mtu()?.checked_sub(RelayHead::LEN as u16)
+        let overhead = headers(self.paths.transit()?) + (OVERHEAD + RelayHead::LEN) as u16;
+        self.paths.transit_mtu()?.checked_sub(overhead)
     }
 
     fn choose(&mut self, now: Now, activity: Activity, out: &mut Vec<SessionEvent>) {
@@ -267,7 +284,7 @@ impl Link {
         }
     }
 
-    fn activity(&self, now: Now) -> Activity {
+    pub(super) fn activity(&self, now: Now) -> Activity {
         Activity {
             busy: self.is_carrying(now),
             silent: self.is_unresponsive(),

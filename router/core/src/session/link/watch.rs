@@ -8,10 +8,10 @@ use crate::session::SessionEvent;
 use crate::session::budget::{Cost, Urgency};
 use crate::session::registry::Registry;
 use crate::session::timers::{
-    BUSY_FOR, DEAF_AFTER, DEAF_PROBES, GIVE_UP_AFTER, HALF_OPEN, IDLE_AFTER, KEEP_REPLACED,
-    KEEPALIVE_BUSY, KEEPALIVE_UNANSWERED, POLL, REINITIATE_AFTER, REKEY_AFTER, REKEY_GRACE,
-    REKEY_QUIET, REMEASURE_INTERVAL, REPORT_SILENT_AFTER, REPORT_SILENT_PROBES, SILENT_AFTER,
-    SPARE_AFTER, SPARE_IF_SILENT, WARN_DEAF_AFTER, keepalive_nat,
+    BUSY_FOR, DEAF_AFTER, DEAF_PROBES, DISTANCE_PROBES, GIVE_UP_AFTER, HALF_OPEN, IDLE_AFTER,
+    KEEP_REPLACED, KEEPALIVE_BUSY, KEEPALIVE_UNANSWERED, POLL, REINITIATE_AFTER, REKEY_AFTER,
+    REKEY_GRACE, REKEY_QUIET, REMEASURE_INTERVAL, REPORT_SILENT_AFTER, REPORT_SILENT_PROBES,
+    SILENT_AFTER, SPARE_AFTER, SPARE_IF_SILENT, WARN_DEAF_AFTER, keepalive_nat,
 };
 use weft_model::Now;
 
@@ -31,6 +31,7 @@ impl Link {
         self.report_silence(now, out);
 
         self.look_for_paths(now, registry, out);
+        self.measure_quality(now, registry, out);
         if !self.waits_for_network(now, registry) {
             self.dial_if_due(now);
         }
@@ -66,16 +67,17 @@ impl Link {
             if late.received {
                 former.retire = now.plus(KEEP_REPLACED);
             }
-            passed |= late;
+            passed += late;
         }
         if let Some(live) = &mut self.current {
-            passed |= live.take_passed();
+            passed += live.take_passed();
         }
 
         if passed.received {
             self.on_received(now, out);
         }
-        if passed.packets {
+        if passed.packets > 0 {
+            self.paths.on_traffic(passed.packets, passed.bytes);
             self.on_wanted(now);
         }
         if passed.relayed {
@@ -163,7 +165,7 @@ impl Link {
         if self.is_keepalive_due(now, idle) {
             return self.probe(now, registry, out);
         }
-        if is_busy || !self.is_idle_probe_due(now) {
+        if is_busy || !self.is_idle_probe_due(now, registry) {
             return;
         }
         if registry.spend(now, Cost::Probe, Urgency::Idle) {
@@ -200,7 +202,7 @@ impl Link {
     }
 
     /// Whether a link without traffic has a reason to check its path.
-    fn is_idle_probe_due(&self, now: Now) -> bool {
+    fn is_idle_probe_due(&self, now: Now, registry: &Registry) -> bool {
         let waited = now.since(self.last_probe.unwrap_or_default());
         let timeout = KEEPALIVE_BUSY.max(self.paths.slack());
 
@@ -214,6 +216,9 @@ impl Link {
             .awaiting_since
             .is_some_and(|at| now.since(at) >= timeout)
         {
+            return true;
+        }
+        if registry.needs_distances && waited >= DISTANCE_PROBES.delay(self.paths.samples()) {
             return true;
         }
 

@@ -175,6 +175,7 @@ impl Connected {
             names: config.names.clone(),
             tcp_port: config.options.tcp_port.and_then(NonZeroU16::new),
             relay: !config.options.no_relay,
+            detours: !config.options.no_detours,
             trusted_subnets: self.trusted_subnets.clone(),
             esp: self.esp.clone(),
             vm: self.node.vm,

@@ -147,29 +147,6 @@ fn has_vxlan_chains() -> io::Result<bool> {
     Ok(true)
 }
 
-/// Returns how many packets the `vxlan` carrier has received from each MAC, including those on the
-/// fast path. With [`count_vxlan`], the counters are permanent. Otherwise they restart when the
-/// table of weft's namespace is replaced.
-pub fn vxlan_received(netns: &WeftNetns) -> Result<BTreeMap<[u8; 6], u64>> {
-    let counted = netns.run(|| {
-        let all = nfnetlink::counted(TableFamily::Netdev, NFT_TABLE, vxlan::RECEIVED)?;
-        if all.is_empty() {
-            nfnetlink::counted(TableFamily::Inet, NFT_TABLE, vxlan::PEERS)
-        } else {
-            Ok(all)
-        }
-    })?;
-    let counted = counted.doing(|| "read the packet counters for VXLAN".into())?;
-
-    let fast = netns.fast_traffic();
-    let by_mac = counted.into_iter().filter_map(|(key, slow)| {
-        let mac: [u8; 6] = *key.first_chunk()?;
-        let fast = fast.get(&mac).map_or(0, |fast| fast.rx_packets);
-        Some((mac, slow.packets + fast))
-    });
-    Ok(by_mac.collect())
-}
-
 /// Starts to count the traffic of the `vxlan` carrier by these MACs. Existing counters are kept.
 /// The devices must exist. This needs hooks for outgoing packets (Linux 5.16).
 pub fn count_vxlan(
@@ -181,11 +158,15 @@ pub fn count_vxlan(
     Ok(())
 }
 
-/// Returns the traffic counted since [`count_vxlan`]. Empty if it was not called.
+/// Returns the traffic counted since [`count_vxlan`]. Without that call, it counts only received
+/// packets and the fast path, and restarts when the table of weft's namespace is replaced.
 pub fn vxlan_traffic(netns: &WeftNetns) -> Result<BTreeMap<[u8; 6], CarrierTraffic>> {
     let counted = netns.run(|| -> io::Result<_> {
         let sent = nfnetlink::counted(TableFamily::Netdev, NFT_TABLE, vxlan::SENT)?;
-        let received = nfnetlink::counted(TableFamily::Netdev, NFT_TABLE, vxlan::RECEIVED)?;
+        let mut received = nfnetlink::counted(TableFamily::Netdev, NFT_TABLE, vxlan::RECEIVED)?;
+        if received.is_empty() {
+            received = nfnetlink::counted(TableFamily::Inet, NFT_TABLE, vxlan::PEERS)?;
+        }
         Ok((sent, received))
     })?;
     let (sent, received) = counted.doing(|| "read the traffic counters for VXLAN".into())?;

@@ -1,0 +1,138 @@
+//! Tells a path that the pair's own traffic fills from a bad one. The loss and the delay of a full
+//! path would follow the traffic to any other.
+
+use std::time::Duration;
+
+use weft_model::Now;
+
+/// Time constant of the smoothed rate.
+const SMOOTHING: Duration = Duration::from_secs(2);
+/// Bytes per second that fill no link between servers.
+const LIGHT: u64 = 32_000;
+/// Delay that shows a queue, besides a tenth of the round trip. It is CoDel's target (RFC 8289).
+const QUEUE: Duration = Duration::from_millis(5);
+/// How long a queue counts after it was seen: TCP empties it after each loss.
+const QUEUE_LASTS: Duration = Duration::from_secs(5);
+/// How long a path must carry a rate without loss or queue to prove that it can.
+const PROOF: Duration = Duration::from_secs(60);
+/// Lost probes that this period may have: about half a percent.
+const MAX_LOST: u32 = 3;
+/// How long a limit is believed.
+const LIMIT_LASTS: Duration = Duration::from_secs(3600);
+
+/// Traffic of a pair in both directions, in bytes per second.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Rate {
+    smoothed: u64,
+    bytes: u64,
+    updated: Now,
+}
+
+impl Rate {
+    pub(super) fn add(&mut self, bytes: u64) {
+        self.bytes = self.bytes.saturating_add(bytes);
+    }
+
+    pub(super) fn update(&mut self, now: Now) {
+        let bytes = self.smoothed as f64 * SMOOTHING.as_secs_f64() + self.bytes as f64;
+        *self = Self {
+            smoothed: (bytes / (SMOOTHING + now.since(self.updated)).as_secs_f64()) as u64,
+            bytes: 0,
+            updated: now,
+        };
+    }
+
+    pub(super) fn per_second(&self) -> u64 {
+        self.smoothed
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Load {
+    #[default]
+    Light,
+    /// Unusually much traffic meets a delay: a queue, or else a longer route.
+    Queued,
+    /// This much traffic has made the path bad before.
+    AtLimit,
+}
+
+/// Evidence of how much one path can carry. Rates are in bytes per second.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Capacity {
+    proven: u64,
+    /// Length of the present period without loss or queue, and its lowest rate.
+    calm: Option<(Duration, u64)>,
+    lost: u32,
+    queued: Option<Now>,
+    /// A rate that made the path bad, and when that was found. A policer drops packets without
+    /// queueing them, so only leaving the path reveals it.
+    limit: Option<(u64, Now)>,
+    /// Time near that rate without loss or queue. Pauses of the traffic don't restart it.
+    against_limit: Duration,
+    pub(super) load: Load,
+}
+
+impl Capacity {
+    /// `recent` is the shortest of the last few round trips, and `base` that of the empty path.
+    pub(super) fn on_rtt(&mut self, now: Now, recent: Duration, base: Duration) {
+        if recent > base + base / 10 + QUEUE {
+            self.queued = Some(now);
+            self.interrupt();
+        }
+    }
+
+    /// Ends the period that could have proven a rate.
+    pub(super) fn interrupt(&mut self) {
+        self.calm = None;
+        self.lost = 0;
+        self.against_limit = Duration::ZERO;
+    }
+
+    pub(super) fn on_loss(&mut self) {
+        self.lost += 1;
+        if self.lost > MAX_LOST {
+            self.interrupt();
+        }
+    }
+
+    /// At a rate that the path has carried before, a queue consists of other people's traffic.
+    pub(super) fn is_heavy(&self, rate: u64) -> bool {
+        rate > LIGHT && rate / 2 > self.proven
+    }
+
+    pub(super) fn set_limit(&mut self, now: Now, rate: u64) {
+        if rate > LIGHT {
+            self.limit = Some((rate, now));
+        }
+    }
+
+    /// Updates [`Self::load`] for the path in use, which has had the whole rate for `carried`.
+    pub(super) fn update(&mut self, now: Now, carried: Duration, rate: u64) {
+        let (length, lowest) = self.calm.get_or_insert((Duration::ZERO, rate));
+        *length += carried;
+        *lowest = rate.min(*lowest);
+        if *length >= PROOF {
+            self.proven = self.proven.max(*lowest);
+            self.calm = None;
+            self.lost = 0;
+        }
+
+        if self.limit.is_some_and(|(limit, _)| rate >= limit / 3 * 2) {
+            self.against_limit += carried;
+        }
+        let is_refuted = self.against_limit >= PROOF;
+        self.limit
+            .take_if(|(_, at)| is_refuted || now.since(*at) >= LIMIT_LASTS);
+
+        let is_queued = self.queued.is_some_and(|at| now.since(at) < QUEUE_LASTS);
+        let is_at_limit = self.limit.is_some_and(|(limit, _)| rate >= limit / 2);
+        self.load = if is_at_limit {
+            Load::AtLimit
+        } else if self.is_heavy(rate) && is_queued {
+            Load::Queued
+        } else {
+            Load::Light
+        };
+    }
+}
