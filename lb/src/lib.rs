@@ -17,6 +17,7 @@
 mod balance;
 mod destinations;
 mod frontend;
+mod near;
 mod plan;
 mod render;
 mod retry;

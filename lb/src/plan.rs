@@ -109,6 +109,7 @@ impl PreviousPlan<'_> {
             && before.draining == view.draining
             && before.abilities == view.abilities
             && before.networks == view.networks
+            && before.distances == view.distances
             && member_states(before).eq(member_states(view));
         let same_host = self.local.host_addrs == local.host_addrs
             && self.local.own_networks == local.own_networks

@@ -1,7 +1,7 @@
 //! Chooses the backends for connections that enter the cluster through this host, and their shares.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use weft_model::NodeId;
 use weft_model::host::LocalFacts;
@@ -19,7 +19,10 @@ pub(crate) fn shares(
     let preferred: Vec<&Endpoint> = match service.prefers() {
         Prefer::Any => Vec::new(),
         Prefer::Local => on_nodes(ready, |node| node == view.me),
-        Prefer::Near => on_nodes(ready, |node| node == view.me || is_near(view, local, node)),
+        Prefer::Near => {
+            let near = crate::near::hosts(view, local, ready);
+            on_nodes(ready, |node| near.contains(&node))
+        }
     };
     let chosen = if preferred.is_empty() {
         ready
@@ -39,16 +42,4 @@ pub(crate) fn shares(
 
 fn on_nodes<'a>(all: &[&'a Endpoint], matches: impl Fn(NodeId) -> bool) -> Vec<&'a Endpoint> {
     all.iter().copied().filter(|e| matches(e.node)).collect()
-}
-
-/// Whether this host is on a network with the node. Addresses that both have don't count, because
-/// container engines give all hosts' bridges the same one.
-fn is_near(view: &View, local: &LocalFacts, node: NodeId) -> bool {
-    let theirs = view.member(&node).map(|member| member.host_addrs.iter());
-    let theirs = theirs.into_iter().flatten();
-    let mut theirs = theirs.filter(|ip| !local.host_addrs.contains(ip));
-    theirs.any(|ip| match ip {
-        IpAddr::V4(ip) => local.own_networks.iter().any(|net| net.contains(ip)),
-        IpAddr::V6(_) => false,
-    })
 }

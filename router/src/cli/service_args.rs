@@ -146,7 +146,7 @@ pub(crate) struct ChoiceArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_affinity)]
     pub(crate) affinity: Option<u32>,
     /// Preferred backends: `local` for those on the host where the connection enters the cluster,
-    /// `near` also for those of hosts on its network, `any` for no preference
+    /// `near` for those with the shortest round trips, `any` for no preference
     #[arg(long, value_name = "any|local|near", value_parser = parse_prefer)]
     pub(crate) prefer: Option<Prefer>,
     /// Weight of the backends with this name, 0 to 100; others have 1 (may be repeated)

@@ -169,7 +169,10 @@ fn chosen(choice: &Choice) -> String {
     match choice.prefer {
         Prefer::Any => {}
         Prefer::Local => lines.push(("prefers", "backends of the same host".to_owned())),
-        Prefer::Near => lines.push(("prefers", "backends on the same network".to_owned())),
+        Prefer::Near => lines.push((
+            "prefers",
+            "backends with the shortest round trips".to_owned(),
+        )),
     }
     if !choice.weights.is_empty() {
         let shares = choice

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_lab::{Container, Host, Lab, Out};
+use weft_lab::{Container, Host, Lab, Link, Out};
 
 fn service(host: &Host, words: &[&str]) {
     let create = [
@@ -146,9 +146,15 @@ fn prefer_uses_nearby_backends_first() {
     let (here, there) = (lab.subnet("a"), lab.subnet("b"));
     let hosts = [
         lab.host("h1", &here),
-        lab.host("h2", &here),
-        lab.host("h3", &there),
+        lab.host("h2", &there),
+        lab.host("h3", &here),
     ];
+    // The subnets suggest the opposite of the round trips.
+    let _far = hosts[2].behind(Link {
+        delay_millis: 40,
+        loss_per_mille: 0,
+        mbit: 100,
+    });
     lab.cluster(&hosts);
     let [h1, h2, h3] = &hosts;
     let [one, two, three] = hosts
@@ -163,7 +169,7 @@ fn prefer_uses_nearby_backends_first() {
     for (client, near) in [(&one, "y"), (&two, "y"), (&three, "z")] {
         lab.wait(
             &format!("{} reaches {near} alone", client.name()),
-            20,
+            60,
             || names(&led(client)) == [near],
         );
     }
