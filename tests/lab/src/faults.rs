@@ -14,6 +14,8 @@ use crate::lab::Subnet;
 pub(crate) struct Faults {
     cut: BTreeMap<String, Vec<IpAddr>>,
     loss_percent: u8,
+    /// Loss in percent, by destination.
+    lossy: BTreeMap<IpAddr, u8>,
     isolated: bool,
     blocks_udp: bool,
     only_tcp_to: Option<u16>,
@@ -33,6 +35,13 @@ impl Faults {
         for addr in self.cut.values().flatten() {
             let family = if addr.is_ipv4() { "ip" } else { "ip6" };
             let _ = writeln!(text, "{family} daddr {addr} drop");
+        }
+        for (addr, percent) in &self.lossy {
+            let family = if addr.is_ipv4() { "ip" } else { "ip6" };
+            let _ = writeln!(
+                text,
+                "{family} daddr {addr} numgen random mod 100 < {percent} drop"
+            );
         }
         if self.blocks_udp || self.only_tcp_to.is_some() {
             text.push_str("meta protocol { ip, ip6 } meta l4proto udp drop\n");
@@ -72,6 +81,11 @@ impl Host {
     /// Drops this share of the host's packets.
     pub fn drop_percent(&self, percent: u8) {
         self.change_faults(|f| f.loss_percent = percent);
+    }
+
+    /// Drops this share of the host's packets to these addresses.
+    pub fn drop_percent_to(&self, addrs: &[IpAddr], percent: u8) {
+        self.change_faults(|f| f.lossy.extend(addrs.iter().map(|addr| (*addr, percent))));
     }
 
     /// Drops all UDP datagrams from the host, or none.

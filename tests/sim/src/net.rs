@@ -36,6 +36,13 @@ pub struct Weather {
     pub jitter: u64,
 }
 
+/// Loss and delay in one direction of a link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Impairment {
+    pub loss_per_mille: u64,
+    pub delay: Duration,
+}
+
 /// All links.
 pub struct Net {
     /// Current disturbances.
@@ -43,6 +50,7 @@ pub struct Net {
     hosts: usize,
     latency: Vec<Duration>,
     blocked: BTreeMap<(usize, usize), u32>,
+    impaired: BTreeMap<(usize, usize), Impairment>,
 }
 
 impl Net {
@@ -62,12 +70,27 @@ impl Net {
             hosts,
             latency,
             blocked: BTreeMap::new(),
+            impaired: BTreeMap::new(),
         }
     }
 
     /// Sets the latency of every link.
     pub fn set_latency(&mut self, latency: Duration) {
         self.latency.fill(latency);
+    }
+
+    /// Sets the loss and delay that a link has besides the weather and its latency.
+    pub fn impair(&mut self, from: usize, to: usize, impairment: Impairment) {
+        self.impaired.insert((from, to), impairment);
+    }
+
+    /// The whole loss and delay of a link, without jitter.
+    pub fn link(&self, from: usize, to: usize) -> Impairment {
+        let own = self.impaired.get(&(from, to)).copied().unwrap_or_default();
+        Impairment {
+            loss_per_mille: own.loss_per_mille + self.weather.loss,
+            delay: own.delay + self.latency[from * self.hosts + to],
+        }
     }
 
     /// Blocks datagrams from `from` to `to` until it is unblocked as often.
@@ -94,14 +117,14 @@ impl Net {
             random.range(self.weather.jitter + 1),
             random.range(self.weather.jitter + 1),
         ];
-        if self.blocked.contains_key(&(from, to)) || lost < self.weather.loss {
+        let link = self.link(from, to);
+        if self.blocked.contains_key(&(from, to)) || lost < link.loss_per_mille {
             return Vec::new();
         }
         let copies = if twice < self.weather.twice { 2 } else { 1 };
-        let latency = self.latency[from * self.hosts + to];
         jitter[..copies]
             .iter()
-            .map(|late| latency + Duration::from_micros(*late))
+            .map(|late| link.delay + Duration::from_micros(*late))
             .collect()
     }
 }

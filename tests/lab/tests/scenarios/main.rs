@@ -26,6 +26,7 @@ mod config;
 mod copies;
 mod death;
 mod demo;
+mod detours;
 mod direct_forwarding;
 mod disks;
 mod docker_api;

@@ -4,6 +4,7 @@
 
 mod cleanup;
 mod compose;
+mod detours;
 mod external;
 mod network_policy;
 mod outages;

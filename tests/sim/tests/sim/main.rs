@@ -11,6 +11,7 @@ mod ageing;
 mod approvals;
 mod clocks;
 mod clusters;
+mod detours;
 mod health;
 mod large;
 mod liars;
