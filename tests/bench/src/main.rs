@@ -15,6 +15,7 @@ mod failover;
 mod flood;
 mod hosts;
 mod long_links;
+mod lossy_link;
 mod many;
 mod measure;
 mod multicast;
@@ -99,7 +100,7 @@ impl Section {
     }
 }
 
-const SECTIONS: [Section; 16] = [
+const SECTIONS: [Section; 17] = [
     Section {
         name: "tunnels",
         heading: "Tunnels",
@@ -109,6 +110,11 @@ const SECTIONS: [Section; 16] = [
         name: "long-links",
         heading: "Long links",
         of: Of::Pairs(long_links::LONG_LINKS),
+    },
+    Section {
+        name: "lossy-link",
+        heading: "A lossy link",
+        of: Of::Pairs(lossy_link::LOSSY_LINK),
     },
     Section {
         name: "rules",

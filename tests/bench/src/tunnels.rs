@@ -2,7 +2,7 @@
 
 mod bare;
 pub(crate) mod kernel;
-mod nebula;
+pub(crate) mod nebula;
 pub(crate) mod weft;
 pub(crate) mod wireguard;
 

@@ -1,72 +1,85 @@
-//! Nebula without a lighthouse: both hosts know each other's address.
+//! Nebula between hosts that know each other's addresses.
 
 use weft_lab::Host;
 
 use crate::pair::{Pair, Testbed};
 
 pub(super) fn make() -> Pair {
+    start(Testbed::new("nebula"), None)
+}
+
+/// With a third host as a relay. Nebula learns of relays from a lighthouse, so it is one too.
+pub(crate) fn make_with_relay() -> Pair {
     let testbed = Testbed::new("nebula");
-    let sides = testbed.sides();
-    let (one, _, _) = &sides[0];
-    let authority = testbed.lab.dir().join("ca");
-    std::fs::create_dir_all(&authority).expect("a directory for the authority");
-    let authority = authority.to_str().expect("the lab's paths are text");
-    let (certificate, key) = (format!("{authority}/ca.crt"), format!("{authority}/ca.key"));
-    one.run(&[
-        "nebula-cert",
-        "ca",
-        "-name",
-        "bench",
-        "-out-crt",
-        &certificate,
-        "-out-key",
-        &key,
-    ])
-    .ok();
+    let relay = testbed.lab.host("h3", &testbed.lab.subnet("b"));
+    start(testbed, Some(&relay))
+}
+
+fn start(testbed: Testbed, relay: Option<&Host>) -> Pair {
+    let hosts = Vec::from_iter(testbed.hosts.iter().chain(relay));
+    let routed = testbed.sides().map(|(_, _, towards)| towards);
+    let ca = testbed.lab.dir().join("ca").display().to_string();
+    let create = format!("nebula-cert ca -name bench -out-crt {ca}.crt -out-key {ca}.key");
+    hosts[0].paste(&create).ok();
+
     let mut daemons = Vec::new();
-    for (place, (own, peer, towards)) in sides.iter().enumerate() {
-        let (_, _, behind) = &sides[1 - place];
-        let file = |name: &str| own.dir().join(name).display().to_string();
-        own.run(&[
-            "nebula-cert",
-            "sign",
-            "-ca-crt",
-            &certificate,
-            "-ca-key",
-            &key,
-            "-name",
-            own.name(),
-            "-ip",
-            &format!("10.98.0.{}/24", 1 + place),
-            "-subnets",
-            behind,
-            "-out-crt",
-            &file("own.crt"),
-            "-out-key",
-            &file("own.key"),
-        ])
+    for (place, host) in hosts.iter().enumerate() {
+        let own = host.dir().join("own").display().to_string();
+        let subnets = routed
+            .iter()
+            .rev()
+            .nth(place)
+            .map(|net| format!(" -subnets {net}"));
+        host.paste(&format!(
+            "nebula-cert sign -ca-crt {ca}.crt -ca-key {ca}.key -name {} -ip {}/24 \
+             -out-crt {own}.crt -out-key {own}.key{}",
+            host.name(),
+            address(place),
+            subnets.unwrap_or_default()
+        ))
         .ok();
-        let text = config(own, peer, place, towards, &certificate);
-        std::fs::write(file("nebula.yml"), text).expect("writing a configuration");
-        daemons
-            .push(Box::new(own.spawn("nebula", &["nebula", "-config", &file("nebula.yml")])) as _);
+
+        let file = format!("{own}.yml");
+        let keys = format!("pki: {{ ca: {ca}.crt, cert: {own}.crt, key: {own}.key }}\n");
+        let text = keys + &config(&hosts, place, routed.get(place));
+        std::fs::write(&file, text).expect("writing a configuration");
+        daemons.push(Box::new(host.spawn("nebula", &["nebula", "-config", &file])) as _);
     }
     testbed.finish(daemons)
 }
 
-fn config(own: &Host, peer: &Host, place: usize, towards: &str, certificate: &str) -> String {
-    let dir = own.dir().display();
-    let (name, address, other) = (own.name(), peer.v4(), 2 - place);
+fn address(place: usize) -> String {
+    format!("10.98.0.{}", place + 1)
+}
+
+/// `towards` is the network behind the other end; the relay has none.
+fn config(hosts: &[&Host], place: usize, towards: Option<&String>) -> String {
+    let others = hosts
+        .iter()
+        .enumerate()
+        .filter(|(other, _)| *other != place);
+    let known = others.map(|(other, host)| format!("'{}': ['{}:4242']", address(other), host.v4()));
+    let known = Vec::from_iter(known).join(", ");
+
+    let name = hosts[place].name();
+    let is_relay = towards.is_none();
+    let relay = if hosts.len() > 2 && !is_relay {
+        address(2)
+    } else {
+        String::new()
+    };
+    let route = towards.map(|net| format!("{{ route: {net}, via: {} }}", address(1 - place)));
+    let route = route.unwrap_or_default();
     format!(
-        "pki: {{ ca: {certificate}, cert: {dir}/own.crt, key: {dir}/own.key }}
-static_host_map: {{ '10.98.0.{other}': ['{address}:4242'] }}
-lighthouse: {{ am_lighthouse: false, hosts: [] }}
+        "static_host_map: {{ {known} }}
+lighthouse: {{ am_lighthouse: {is_relay}, hosts: [{relay}] }}
+relay: {{ am_relay: {is_relay}, relays: [{relay}] }}
 listen: {{ host: 0.0.0.0, port: 4242 }}
 punchy: {{ punch: true }}
 tun:
   dev: nb-{name}
   mtu: 1420
-  unsafe_routes: [{{ route: {towards}, via: 10.98.0.{other} }}]
+  unsafe_routes: [{route}]
 logging: {{ level: warning, format: text }}
 firewall:
   # Also for the containers behind the hosts.

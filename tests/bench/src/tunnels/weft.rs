@@ -20,6 +20,14 @@ pub(crate) fn make() -> Pair {
     between(lab, hosts)
 }
 
+/// With a third member.
+pub(crate) fn make_with_relay() -> Pair {
+    let pair = make();
+    let relay = pair.lab.host("h3", &pair.lab.subnet("b"));
+    relay.join(&pair.hosts[0]);
+    pair
+}
+
 /// Containers with these flags: the near one, and the far one.
 pub(super) fn make_limited(name: &str, flags: [&[&str]; 2]) -> Pair {
     let (lab, hosts) = testbed(name);
