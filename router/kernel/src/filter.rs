@@ -54,6 +54,7 @@
 //! * `base_vxlan_in` (from `base_raw`), `base_vxlan_sent` (from `base_leak`) and
 //!   `base_vxlan_through` (forward) accept VXLAN only from peers that agreed to it
 //!   (`filter/vxlan.rs`).
+//! * `base_vxlan_nat` (input, mangle) clears the checksum of VXLAN that passed a NAT inside ESP.
 //! * `base_input` (input, filter) accepts only echo requests, replies, and the ports of `base_open`
 //!   from the overlay. It drops spoofed overlay addresses from elsewhere.
 //! * `base_forward` (forward, filter) lets only published ports and replies into the overlay, and

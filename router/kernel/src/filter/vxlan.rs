@@ -130,6 +130,32 @@ pub(super) fn host(table: &mut Table, view: &View) {
     let hook = "filter hook forward priority filter - 10";
     let rules = rules!["udp dport {VXLAN_PORT} counter drop"];
     table.base_chain("base_vxlan_through", hook, Policy::Accept, rules);
+
+    clear_checksums_after_nat(table, vxlan);
+}
+
+/// Clears the UDP checksum of VXLAN packets that passed a NAT inside ESP (RFC 3948 §3.1.2).
+///
+/// The checksum covers the addresses, and the NAT can't update it. The kernel ignores that it is
+/// wrong, but derives the sum of the inner packet from it, and then logs "hw csum failure".
+fn clear_checksums_after_nat(table: &mut Table, vxlan: &VxlanView) {
+    let mut rules = Vec::new();
+    for family @ Family { ip, .. } in Family::BOTH {
+        let peers = vxlan.esp.iter();
+        let peers = peers.filter(|peer| peer.udp.is_some() && Family::of(peer.theirs) == family);
+        let addresses: BTreeSet<String> = peers.map(|peer| peer.theirs.to_string()).collect();
+        if !addresses.is_empty() {
+            let addresses = anonymous(addresses);
+            rules.push(format!(
+                "udp dport {VXLAN_PORT} {ip} saddr {addresses} udp checksum set 0"
+            ));
+        }
+    }
+
+    if !rules.is_empty() {
+        let hook = "filter hook input priority mangle";
+        table.base_chain("base_vxlan_nat", hook, Policy::Accept, rules);
+    }
 }
 
 /// Returns two anonymous sets: the peers' outer addresses with and without the inner source MAC.

@@ -16,12 +16,6 @@ use crate::linux::netlink::rtnl::{Link, Vxlan};
 use crate::linux::tables::nft;
 use crate::state::Family;
 
-const WANTED: Vxlan = Vxlan {
-    vni: VXLAN_VNI,
-    port: VXLAN_PORT,
-    learns: false,
-};
-
 impl WeftNetns {
     /// Creates one of the devices, or replaces it if its settings are wrong, and sets it up.
     /// Returns its index. The filters of both namespaces must exist before. Addresses, neighbours,
@@ -33,7 +27,10 @@ impl WeftNetns {
     pub fn ensure_vxlan(&self, host: &Host, device: &str, mac: [u8; 6]) -> Result<u32> {
         let doing = || format!("make {device}");
         let mut link = self.vxlan(device)?;
-        if link.as_ref().is_some_and(|link| !is_as_wanted(link, mac)) {
+        if link
+            .as_ref()
+            .is_some_and(|link| !is_as_wanted(link, device, mac))
+        {
             self.remove_vxlan(device)?;
             link = None;
         }
@@ -46,7 +43,7 @@ impl WeftNetns {
                     device,
                     mac,
                     DEVICE_MTU,
-                    WANTED,
+                    wanted(device),
                     outer(device),
                     namespace.as_fd(),
                 ))
@@ -112,8 +109,18 @@ fn outer(device: &str) -> Family {
     }
 }
 
-fn is_as_wanted(link: &Link, mac: [u8; 6]) -> bool {
-    link.vxlan == Some(WANTED) && link.mac == mac
+fn wanted(device: &str) -> Vxlan {
+    Vxlan {
+        vni: VXLAN_VNI,
+        port: VXLAN_PORT,
+        learns: false,
+        // The host's filter clears the checksum of packets that passed a NAT.
+        accepts_zero_checksum: outer(device) == Family::V6,
+    }
+}
+
+fn is_as_wanted(link: &Link, device: &str, mac: [u8; 6]) -> bool {
+    link.vxlan == Some(wanted(device)) && link.mac == mac
 }
 
 /// Turns the kernel's error for a network identifier or port in use into

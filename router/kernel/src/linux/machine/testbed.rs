@@ -97,6 +97,7 @@ fn add_encrypted_vxlan(
         vni: VXLAN_VNI,
         port: VXLAN_PORT,
         learns: false,
+        accepts_zero_checksum: false,
     };
     end.with(|rtnl| {
         rtnl.add_vxlan(

@@ -25,6 +25,8 @@ pub(crate) struct Vxlan {
     pub(crate) port: u16,
     /// Whether the device learns MACs from received packets.
     pub(crate) learns: bool,
+    /// Whether the device accepts IPv6 packets without a UDP checksum. IPv4 always allows them.
+    pub(crate) accepts_zero_checksum: bool,
 }
 
 /// An entry of a VXLAN device's forwarding database: frames for `mac` are sent to the host with
@@ -59,6 +61,7 @@ impl Rtnl {
         ];
         if outer == Family::V6 {
             data.push(InfoVxlan::Local6(Ipv6Addr::UNSPECIFIED));
+            data.push(InfoVxlan::UDPZeroCsumRX(vxlan.accepts_zero_checksum));
         }
 
         let mut message = LinkMessage::default();
@@ -146,12 +149,14 @@ pub(super) fn read_vxlan(info: &[InfoVxlan]) -> Vxlan {
         vni: 0,
         port: 0,
         learns: false,
+        accepts_zero_checksum: false,
     };
     for attribute in info {
         match attribute {
             InfoVxlan::Id(vni) => vxlan.vni = *vni,
             InfoVxlan::Port(port) => vxlan.port = *port,
             InfoVxlan::Learning(learns) => vxlan.learns = *learns,
+            InfoVxlan::UDPZeroCsumRX(accepts) => vxlan.accepts_zero_checksum = *accepts,
             _ => {}
         }
     }
