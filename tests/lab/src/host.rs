@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use serde_json::Value;
 use crate::capture::Capture;
 use crate::command::{Out, Spawned, lock, run_command, wait_until};
 use crate::container::Container;
+use crate::esp::is_over_esp;
 use crate::faults::Faults;
 use crate::lab::{Subnet, join};
 use crate::machine::Machine;
@@ -37,6 +39,7 @@ struct Inner {
     faults: Mutex<Faults>,
     /// Names of weft's network namespaces, including those of earlier identities.
     weft_netns: Mutex<Vec<String>>,
+    has_joined: AtomicBool,
     release: Mutex<Release>,
     env: Mutex<Vec<(String, String)>>,
     machine: OnceLock<Machine>,
@@ -102,6 +105,7 @@ impl Host {
             second: OnceLock::new(),
             faults: Mutex::default(),
             weft_netns: Mutex::default(),
+            has_joined: AtomicBool::default(),
             release: Mutex::default(),
             env: Mutex::default(),
             machine: OnceLock::new(),
@@ -289,12 +293,13 @@ impl Host {
         self.up_with(flags, &[]).ok();
     }
 
-    /// Runs `weft up`, whatever its result. ESP is off unless the test sets it, because it depends
-    /// on the kernel and its speed.
+    /// Runs `weft up`, whatever its result. ESP is off unless the test or `WEFT_LAB_ESP` sets it,
+    /// because it depends on the kernel and its speed.
     pub fn up_with(&self, flags: &[&str], input: &[u8]) -> Out {
         let mut args = vec!["up"];
         args.extend(flags);
-        for usual in [["--name", self.name()], ["--esp", "never"]] {
+        let esp = if is_over_esp() { "always" } else { "never" };
+        for usual in [["--name", self.name()], ["--esp", esp]] {
             if !flags.contains(&usual[0]) {
                 args.extend(usual);
             }
@@ -304,7 +309,15 @@ impl Host {
             lock(&self.0.weft_netns).push(netns);
             self.0.idle.get_or_init(|| self.0.profile.crowd(self));
         }
+        if out.is_ok() && flags.contains(&"--join") {
+            self.0.has_joined.store(true, Ordering::Relaxed);
+        }
         out
+    }
+
+    /// Returns whether it has ever joined another host's cluster.
+    pub(crate) fn has_joined(&self) -> bool {
+        self.0.has_joined.load(Ordering::Relaxed)
     }
 
     /// Joins the cluster of `other` with a new invitation.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::command::{Spawned, becomes_true, lock, patient};
 use crate::disk;
+use crate::esp::{EspCheck, is_over_esp};
 use crate::firewall::Firewall;
 use crate::groups;
 use crate::host::Host;
@@ -26,6 +27,8 @@ pub struct Lab {
     number: usize,
     router: Netns,
     profile: Profile,
+    /// Present if the scenarios run over ESP.
+    esp: Option<EspCheck>,
     inner: Mutex<Inner>,
 }
 
@@ -159,6 +162,7 @@ impl Lab {
             number,
             router,
             profile,
+            esp: is_over_esp().then(EspCheck::default),
             inner,
         }
     }
@@ -407,11 +411,14 @@ impl Lab {
         self.profile.renew_leases(self, hosts);
     }
 
-    /// Waits until each of `hosts` sees exactly these alive.
+    /// Waits until each of `hosts` sees exactly these alive. Over ESP, also waits until they use it.
     pub fn wait_members(&self, hosts: &[Host]) {
         for host in hosts {
             let what = format!("{} sees {} nodes alive", host.name(), hosts.len());
             self.wait(&what, 30, || host.alive() == hosts.len());
+        }
+        if let Some(esp) = &self.esp {
+            esp.wait(self, hosts);
         }
     }
 
@@ -450,7 +457,11 @@ impl Lab {
 
 impl Drop for Lab {
     fn drop(&mut self) {
-        if std::thread::panicking() {
+        let has_failed = std::thread::panicking();
+        let hosts = self.inner().hosts.clone();
+        let esp = self.esp.as_ref().filter(|_| !has_failed);
+        let esp_error = esp.and_then(|esp| esp.finish(self, &hosts).err());
+        if has_failed || esp_error.is_some() {
             eprintln!("==== lab {}\n{}", self.name, self.report());
         }
         let inner = std::mem::take(&mut *self.inner());
@@ -460,6 +471,9 @@ impl Drop for Lab {
         let dir = self.dir.file_name().unwrap_or_default().to_string_lossy();
         groups::remove(|name| name.starts_with(&*dir));
         disk::remove_all(&self.dir);
+        if let Some(error) = esp_error {
+            panic!("{error}");
+        }
     }
 }
 

@@ -21,6 +21,7 @@ mod containerd;
 mod conversation;
 mod disk;
 mod engine;
+mod esp;
 mod faults;
 mod firewall;
 mod forged;
@@ -50,6 +51,7 @@ pub use conversation::{
 };
 pub use disk::Disk;
 pub use engine::Engine;
+pub use esp::is_over_esp;
 pub use firewall::Firewall;
 pub use forged::{Forged, TIMES, forged_file, vxlan_mac};
 pub use host::{Host, Release};

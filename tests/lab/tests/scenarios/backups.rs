@@ -28,6 +28,7 @@ fn a_damaged_database_is_replaced_by_a_backup() {
     h1.weft(&["service", "create", "old", "--port", "80"]).ok();
     let file = backup(&h1);
     h2.join_with(&token).ok();
+    lab.wait_members(&[h1.clone(), h2.clone()]);
     h1.weft(&["service", "rm", "old"]).ok();
     h1.weft(&["service", "create", "new", "--port", "80"]).ok();
     lab.wait("the other host knows", 20, || has_service(&h2, "new"));

@@ -4,6 +4,9 @@ use weft_lab::{Container, Lab};
 
 /// Directory of a program that resolves names like musl.
 fn musl_resolver(lab: &Lab) -> String {
+    if let Ok(prebuilt) = std::env::var("WEFT_LAB_MUSL_RESOLVER") {
+        return prebuilt;
+    }
     let program = lab
         .dir()
         .join("resolve-musl")

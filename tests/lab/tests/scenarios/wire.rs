@@ -3,9 +3,11 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use weft_lab::{Container, Frame, Host, Lab};
+use weft_lab::{Container, Frame, Host, Lab, is_over_esp};
 
 const WEFT: u16 = 6783;
+/// IP protocol number.
+const ESP: u8 = 50;
 /// Words in the messages below.
 const MARKER: &str = "a-secret-of-the-containers";
 
@@ -90,8 +92,15 @@ fn captured_packets_contain_no_plaintext() {
     }
     a.run(&["dig", "+short", "b.weft.internal"]).ok();
     let frames = capture.stop();
+    let is_carrier = |frame: &&Frame| {
+        if is_over_esp() {
+            frame.proto == Some(ESP)
+        } else {
+            frame.is_udp(WEFT)
+        }
+    };
     assert!(
-        frames.iter().filter(|f| f.is_udp(WEFT)).count() > 8,
+        frames.iter().filter(is_carrier).count() > 8,
         "the conversation was not on this wire"
     );
     for frame in &frames {
