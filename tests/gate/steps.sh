@@ -259,10 +259,15 @@ step_overload() {
 }
 
 step_vm() {
+    local flag code=0
     export WEFT_VM_SECONDS=${WEFT_VM_SECONDS:-3600}
     needs_root && packaging/need "${compiler_packages[@]}" "${host_packages[@]}" || return
-    packaging/need "${wireguard_packages[@]}" && tests/vm/run "${filters[@]}" || return
-    ((${#filters[@]})) || tests/vm/run --without-ipv6
+    packaging/need "${wireguard_packages[@]}" || return
+    for flag in '' --over-esp --without-ipv6; do
+        # Status 3: the filters select no scenario of this guest.
+        tests/vm/run ${flag:+"$flag"} "${filters[@]}" || (($? == 3)) || code=1
+    done
+    return "$code"
 }
 
 step_old_nft() {
