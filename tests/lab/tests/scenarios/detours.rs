@@ -91,7 +91,7 @@ const METRICS: &str = "--metrics 127.0.0.1:9783";
 
 #[test]
 fn a_lossy_path_is_left_for_a_relay_with_a_smaller_mtu() {
-    let scene = Triangle::new("detour", [""; 3], |_, hosts| hosts[2].set_mtu(1300));
+    let scene = Triangle::new("detour", [""; 3], |_, hosts| hosts[2].set_mtu(1420));
     scene.lose(15);
     scene.wait_for_detours();
     scene.assert_no_loss();

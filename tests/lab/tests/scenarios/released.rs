@@ -15,6 +15,7 @@ mod schedulers;
 mod status;
 mod theft;
 mod upgrade;
+mod vxlan6;
 
 use std::collections::BTreeSet;
 
