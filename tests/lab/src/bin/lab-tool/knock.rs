@@ -1,7 +1,7 @@
 //! HTTP clients that never retry, and that send requests at a fixed rate however slow the answers are.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
+use std::io::{Error, ErrorKind, Read, Write};
 use std::net::ToSocketAddrs;
 use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -63,6 +63,10 @@ fn request(target: &str) -> Outcome {
     };
     let mut stream = match open() {
         Ok(stream) => stream,
+        // A reset for the SYN gives another error. This one came after the handshake.
+        Err(error) if error.downcast_ref().map(Error::kind) == Some(ErrorKind::ConnectionReset) => {
+            return Outcome::Broken(format!("{at}: {error}"));
+        }
         Err(error) => return Outcome::Refused(format!("{at}: {error}")),
     };
 
