@@ -86,3 +86,42 @@ fn a_client_port_is_answered_by_the_next_container_with_the_same_address() {
         web.stop();
     }
 }
+
+/// If the backend's host forgets through which host a port was used, the kernel replaces it by any
+/// other. The fast path then takes the replies, if it knows that port from a direct connection.
+#[test]
+fn a_client_port_is_answered_through_another_host_after_many_direct_connections() {
+    let lab = Lab::new("reuse-later");
+    let [h1, h2, h3] = lab.trio();
+    let outside = lab.host("outside", &lab.subnet("o"));
+    outside
+        .netns()
+        .sysctl("net.ipv4.ip_local_port_range", "61000 65535");
+    let web = h1.serve_with("web", &["-p", "8080:80"]);
+
+    for (host, count) in [(&h2, "1500"), (&h1, "5000"), (&h3, "1500")] {
+        let to = format!("{}:8080", host.v4());
+        lab.wait("the port answers", 20, || {
+            outside.tool(&["ask", "tcp", &to]).is_ok()
+        });
+
+        let reuse = ["reuse", "tcp", &outside.v4().to_string(), count, &to];
+        let mut asking = outside.spawn_tool(host.name(), &reuse);
+        asking.wait(Duration::from_secs(300));
+        assert!(
+            asking.stdout().contains(" failed 0 "),
+            "{}",
+            asking.stdout()
+        );
+    }
+
+    // A slow run outlasts the tracked connections, and then only the ports show the fault.
+    let log = web.server_log();
+    let ports = log
+        .lines()
+        .filter_map(|line| line.split(' ').nth(2)?.parse().ok());
+    let replaced = ports
+        .filter(|port: &u16| (16384..32768).contains(port))
+        .count();
+    assert!(replaced > 2950, "{replaced} of 3000");
+}

@@ -139,6 +139,15 @@ impl Memory {
         program.or(R4, R8);
 
         program.copy(R3, R0);
+        // Empty slots come first, because connections that arrive by a carrier never count as in
+        // use, and must still keep their source ports.
+        for _ in 0..SLOTS {
+            program.load(Double, R0, (R3, 0));
+            program.jump_if(R0, Compare::Equal, 0, free);
+            program.add(R3, SLOT_LEN.into());
+        }
+
+        program.add(R3, -(LINE as i32));
         for _ in 0..SLOTS {
             program.load(Double, R0, (R3, 0));
             program.copy(R1, R0);
