@@ -284,12 +284,16 @@ pub(crate) fn paths(row: &PeerRow) -> String {
         _ if row.liveness == Liveness::Down => format!("{} is down", row.name),
         _ if row.idle => format!("{} gets a session when a packet needs one", row.name),
         "-" => format!("{} is unreachable", row.name),
+        _ if row.detour.is_some() => format!("{} is reached by a detour", row.name),
         carrier => format!("{} is reached by {carrier}: {}", row.name, row.carrier_why),
     };
 
     let head = ["PATH", "RTT", "LOSS", "MTU", ""];
     let cells = row.paths.iter().map(|known| {
-        let loss = known.loss_percent.map(|percent| format!("{percent} %"));
+        let lasting = row.lasting_loss_percent.filter(|_| known.in_use);
+        let loss = lasting
+            .or(known.loss_percent)
+            .map(|percent| format!("{percent} %"));
         vec![
             describe_path(known),
             or_dash(known.rtt_ms.map(|ms| format!("{ms:.1} ms"))),

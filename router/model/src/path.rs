@@ -58,6 +58,10 @@ pub enum PathState {
     OnTrial,
     /// The current path is a detour around it.
     Avoided(Flaw),
+    /// It shares the lasting loss of the current path.
+    AlsoLossy,
+    /// It is the current one despite a lasting loss, because detours are off.
+    Kept,
 }
 
 /// The reason for a detour, as it was measured when the path was left.
@@ -92,6 +96,10 @@ impl std::fmt::Display for PathState {
             }
             PathState::NotFaster => "works, but is not much faster than the one in use",
             PathState::OnTrial => "better than the one in use; will be used if it is reliable",
+            PathState::AlsoLossy => "loses packets too",
+            PathState::Kept => {
+                "in use despite its loss; to allow detours: weft config set detours true"
+            }
             PathState::Avoided(flaw) => return write!(f, "{flaw}; avoided until it has recovered"),
         })
     }

@@ -11,6 +11,8 @@ const SMOOTHING: Duration = Duration::from_secs(2);
 const LIGHT: u64 = 32_000;
 /// Delay that shows a queue, besides a tenth of the round trip. It is CoDel's target (RFC 8289).
 const QUEUE: Duration = Duration::from_millis(5);
+/// How long that delay must persist. A busy host delays all probes of one round together.
+const STANDING: Duration = Duration::from_millis(600);
 /// How long a queue counts after it was seen: TCP empties it after each loss.
 const QUEUE_LASTS: Duration = Duration::from_secs(5);
 /// How long a path must carry a rate without loss or queue to prove that it can.
@@ -64,6 +66,7 @@ pub(super) struct Capacity {
     /// Length of the present period without loss or queue, and its lowest rate.
     calm: Option<(Duration, u64)>,
     lost: u32,
+    delayed_since: Option<Now>,
     queued: Option<Now>,
     /// A rate that made the path bad, and when that was found. A policer drops packets without
     /// queueing them, so only leaving the path reveals it.
@@ -74,9 +77,14 @@ pub(super) struct Capacity {
 }
 
 impl Capacity {
-    /// `recent` is the shortest of the last few round trips, and `base` that of the empty path.
-    pub(super) fn on_rtt(&mut self, now: Now, recent: Duration, base: Duration) {
-        if recent > base + base / 10 + QUEUE {
+    /// `base` is the round trip of the empty path.
+    pub(super) fn on_rtt(&mut self, now: Now, rtt: Duration, base: Duration) {
+        let is_delayed = rtt > base + base / 10 + QUEUE;
+        self.delayed_since = is_delayed.then(|| self.delayed_since.unwrap_or(now));
+        if self
+            .delayed_since
+            .is_some_and(|at| now.since(at) >= STANDING)
+        {
             self.queued = Some(now);
             self.interrupt();
         }

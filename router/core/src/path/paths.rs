@@ -105,6 +105,8 @@ pub(crate) struct Paths {
     peer_elsewhere: Option<Now>,
     suspicion: Suspicion,
     trial: Option<Trial>,
+    /// The last trial had no rivals, because detours are off.
+    is_kept: bool,
     last_round: Now,
     last_busy: Now,
     /// Earliest time for a search for a much faster path.
@@ -286,6 +288,9 @@ impl Paths {
     }
 
     fn info(&self, known: &Known) -> PathInfo {
+        let state = self.state(known);
+        // An unused path gets too few ordinary requests to show its loss.
+        let of_trial = known.shared_loss.filter(|_| state == PathState::AlsoLossy);
         PathInfo {
             path: known.path,
             in_use: Some(known.path) == self.current,
@@ -295,9 +300,9 @@ impl Paths {
                 .map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
             unanswered: known.missed,
             answered: known.proven.is_some() || known.samples > 0,
-            loss_percent: known.history.loss_percent(known.rtt.slack()),
+            loss_percent: of_trial.or_else(|| known.history.loss_percent(known.rtt.slack())),
             mtu: known.mtu.size(),
-            state: self.state(known),
+            state,
         }
     }
 
@@ -309,6 +314,7 @@ impl Paths {
         let has_answered = known.proven.is_some() || known.samples > 0;
         let Some(current) = self.current.filter(|path| *path != known.path) else {
             return match self.current {
+                Some(_) if self.is_kept && self.lasting_loss().is_some() => PathState::Kept,
                 Some(_) => PathState::Taken,
                 None if known.missed == 0 => PathState::Untried,
                 None => PathState::Unanswered,
@@ -320,6 +326,9 @@ impl Paths {
             (false, _) => PathState::Unanswered,
             // The last request may still be in flight.
             (true, 2..) => PathState::Silent,
+            (true, _) if known.shared_loss.and(self.lasting_loss()).is_some() => {
+                PathState::AlsoLossy
+            }
             (true, _) => match self.preference(known.path).cmp(&self.preference(current)) {
                 Ordering::Greater => PathState::Lesser,
                 Ordering::Equal => PathState::NotFaster,

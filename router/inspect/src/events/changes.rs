@@ -207,6 +207,8 @@ impl Snapshot {
                         why.clone()
                     } else if new.silent.contains(from) {
                         format!("{from} does not answer")
+                    } else if old.detour.is_some() && new.detour.is_none() {
+                        "the detour is no longer needed".to_owned()
                     } else {
                         format!("{to} is better")
                     };

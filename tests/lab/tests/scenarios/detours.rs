@@ -160,6 +160,12 @@ fn detours_can_be_switched_off() {
     scene.lose(15);
     scene.wait_for_warning();
     assert!(scene.rows()[0]["detour"].is_null());
+    scene.lab.wait("weft path names the option", 180, || {
+        scene.hosts[0]
+            .weft(&["path", "h2"])
+            .stdout
+            .contains("detours true")
+    });
 }
 
 #[test]

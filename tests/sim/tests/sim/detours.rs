@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use weft_core::node::Input;
+use weft_model::path::PathState;
 use weft_model::view::PeerView;
 use weft_sim::figures::cluster::Cluster;
 use weft_sim::net::Impairment;
@@ -303,6 +304,13 @@ fn equally_bad_links(seed: u64) {
     scene.assert_changes(2);
     assert!(datagrams < usual * 2, "{datagrams} against {usual}");
     assert!(scene.peer(0, 1).lasting_loss.is_some());
+    assert!(
+        scene
+            .peer(0, 1)
+            .paths
+            .iter()
+            .any(|path| path.state == PathState::AlsoLossy)
+    );
 
     scene.impair_uplink(CLEAN);
     scene.until(60, |scene| scene.peer(0, 1).lasting_loss.is_none());
@@ -355,6 +363,17 @@ fn congestion_by_others_is_avoided_under_heavy_traffic() {
         scene.until(120, Scene::is_direct);
         scene.run(70);
     }
+}
+
+#[test]
+fn short_delays_of_a_busy_host_do_not_hide_loss() {
+    let mut scene = Scene::new(0);
+    scene.rate = TRANSFER;
+    for step in 0..60 {
+        scene.impair(0, 1, link(100, if step % 6 == 0 { 20 } else { 0 }));
+        scene.step();
+    }
+    assert!(scene.is_clean());
 }
 
 fn flapping_links(seed: u64) {

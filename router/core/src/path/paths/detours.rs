@@ -17,7 +17,7 @@ use super::{Activity, MAX_RELAYS, Paths, SAMPLES};
 use crate::crypto::Random;
 use crate::path::load::Load;
 use crate::path::probation::{self, Probation, Step};
-use crate::path::trial::{Cause, Rival, Round, Trial};
+use crate::path::trial::{BY_CHANCE, Cause, Rival, Round, Trial};
 use weft_model::Now;
 use weft_model::path::{Flaw, Path};
 
@@ -261,7 +261,14 @@ impl Paths {
             }
             Round::Cleared if trial.cause == Cause::Delay => {}
             Round::Cleared => self.suspicion.on_cleared(now),
-            Round::NoAlternative { percent } => self.suspicion.on_no_alternative(now, percent),
+            Round::NoAlternative { percent } => {
+                self.suspicion.on_no_alternative(now, percent);
+                self.is_kept = !permit.detours;
+                for known in &mut self.known {
+                    let tally = trial.compare(known.path).rival;
+                    known.shared_loss = (tally.lost > BY_CHANCE).then(|| tally.percent());
+                }
+            }
         }
         self.end_trial();
         Vec::new()

@@ -51,8 +51,9 @@ pub(super) struct Known {
     pub(super) shortest: [Option<Duration>; 2],
     /// Start of the current group, and the number of samples before it.
     group: (Now, u32),
-    /// The last round trips, newest first.
-    recent: [Duration; 3],
+    latest: Duration,
+    /// Loss in percent in the last trial, if that found no better path.
+    pub(super) shared_loss: Option<u8>,
     /// Shortest round trip ever.
     pub(super) minimum: Duration,
     pub(super) samples: u32,
@@ -89,7 +90,8 @@ impl Known {
             history: History::default(),
             mtu: super::super::initial_mtu(path),
             group: (Now::default(), 0),
-            recent: [Duration::MAX; 3],
+            latest: Duration::MAX,
+            shared_loss: None,
             capacity: Capacity::default(),
             last_loss: None,
             left: None,
@@ -162,11 +164,9 @@ impl Known {
         *current = Some(current.map_or(rtt, |shortest| shortest.min(rtt)));
         self.samples = self.samples.saturating_add(1);
 
-        self.recent.rotate_right(1);
-        self.recent[0] = rtt;
-        let recent = self.recent.into_iter().fold(rtt, Duration::min);
+        self.latest = rtt;
         self.capacity
-            .on_rtt(now, recent, self.shortest().unwrap_or(rtt));
+            .on_rtt(now, rtt, self.shortest().unwrap_or(rtt));
     }
 
     pub(super) fn shortest(&self) -> Option<Duration> {
@@ -179,7 +179,7 @@ impl Known {
             return false;
         };
         // Its samples are older, and may be from before a queue that both paths share.
-        let is_still_faster = self.recent[0] * 5 < theirs * 4;
+        let is_still_faster = self.latest * 5 < theirs * 4;
         mine + FASTER < theirs && is_still_faster
     }
 }
