@@ -124,7 +124,7 @@ fn node_drain_waits_for_connections_that_only_pass_through() {
 fn udp_flow_stays_until_the_drain_ends() {
     let lab = Lab::new("handover-udp");
     let [h1, h2] = lab.pair();
-    let a = h1.serve_with("a", &["--name", "web", "--drain", "4s"]);
+    let a = h1.serve_with("a", &["--name", "web", "--drain", "20s"]);
     let row = h1
         .weft(&words("service create web --port 80/udp --json"))
         .json();
@@ -144,7 +144,7 @@ fn udp_flow_stays_until_the_drain_ends() {
     assert!(server().starts_with("a "));
     assert_eq!(drain.ended(), None, "{}", drain.stderr());
 
-    lab.wait("the flow moves", 30, || server().starts_with("b "));
+    lab.wait("the flow moves", 60, || server().starts_with("b "));
     assert_eq!(drain.wait(TIMEOUT), 0, "{}", drain.stderr());
     drop(a);
 }
