@@ -104,6 +104,7 @@ pub enum Notice {
 pub struct Core {
     queue: SyncSender<Message>,
     view: watch::Receiver<Option<Arc<View>>>,
+    first_view: Arc<Mutex<Option<Arc<View>>>>,
     mark: Arc<Mark>,
     warnings: Arc<Mutex<Vec<ClusterWarning>>>,
     clock: Clock,
@@ -190,6 +191,7 @@ impl Core {
         let core = Self {
             queue: inbox.queue,
             view,
+            first_view: Arc::default(),
             mark: inbox.mark.clone(),
             warnings: warnings.clone(),
             clock,
@@ -198,6 +200,7 @@ impl Core {
         let outlets = Outlets {
             notices,
             view: view_sender,
+            first_view: Some(core.first_view.clone()),
             warnings,
         };
         let worker = Worker::new(node, clock, vm, disk, inbox.mark, carrier, outlets);
@@ -305,6 +308,11 @@ impl Core {
     pub fn stop(&self) {
         self.mark.ends.store(true, Ordering::Release);
         self.tell(Message::Mark);
+    }
+
+    /// Returns, once, the view of the stored state. Peers may have changed each later one.
+    pub fn take_first_view(&self) -> Option<Arc<View>> {
+        self.first_view.lock().take()
     }
 
     /// Returns the node's warnings, latest last.

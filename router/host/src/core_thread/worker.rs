@@ -61,6 +61,8 @@ fn jump(last: Readings, present: Readings) -> Option<Duration> {
 pub(super) struct Outlets {
     pub(crate) notices: mpsc::UnboundedSender<Notice>,
     pub(crate) view: watch::Sender<Option<Arc<View>>>,
+    /// `None` once it is filled.
+    pub(crate) first_view: Option<Arc<Mutex<Option<Arc<View>>>>>,
     pub(crate) warnings: Arc<Mutex<Vec<ClusterWarning>>>,
 }
 
@@ -505,9 +507,11 @@ impl Worker {
         if self.view_changed {
             self.view_changed = false;
             self.forget_settled();
-            self.outlets
-                .view
-                .send_replace(self.node.view().map(Arc::new));
+            let view = self.node.view().map(Arc::new);
+            if let Some(first) = self.outlets.first_view.take_if(|_| view.is_some()) {
+                first.lock().clone_from(&view);
+            }
+            self.outlets.view.send_replace(view);
             self.next_view = self.clock.now().plus(self.node.update_pause());
         }
     }

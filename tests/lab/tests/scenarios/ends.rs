@@ -230,6 +230,9 @@ fn a_server_learns_of_an_end_that_its_daemon_has_missed() {
     let server = h2.serve("server", &[]);
     let mut idle = Idle::new(&lab);
     idle.connect(&client, &h1, &direct(&server)[0]);
+    lab.wait("h2 knows the client", 20, || {
+        weft(&h2, "ps").ok().contains("client")
+    });
     // The answer waits for the disk, which then has the client's record, too.
     service(&h2, "other");
 

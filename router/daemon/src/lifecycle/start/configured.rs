@@ -120,7 +120,7 @@ impl Joined {
         if let Some(restoring) = restoring {
             restoring.end().await;
         }
-        let stored = view.clone();
+        let stored = core.take_first_view().unwrap_or_else(|| view.clone());
         let view = core.view().unwrap_or(view);
         membership::save(&config.state_dir, &facts.me, &view.cluster);
 
