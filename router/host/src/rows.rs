@@ -243,6 +243,7 @@ pub fn peers(view: &View, known: &[PeerView], counters: &Counters) -> Vec<PeerRo
                 None => "-",
             };
             let why = peer.map_or(Why::NoPath, |p| p.why.clone());
+            let paths = peer.map(|p| paths(view, p)).unwrap_or_default();
 
             PeerRow {
                 node: member.id.short(),
@@ -253,7 +254,7 @@ pub fn peers(view: &View, known: &[PeerView], counters: &Counters) -> Vec<PeerRo
                 path: path.and_then(Path::direct).map(UnderlayAddr::socket),
                 tcp: path.and_then(Path::tcp).is_some(),
                 relay: path.and_then(Path::relay).map(|by| node_name(view, &by)),
-                detour: peer.and_then(|p| detour(view, p)),
+                detour: peer.and_then(|p| detour(p, &paths)),
                 lasting_loss_percent: peer.and_then(|p| p.lasting_loss),
                 rtt_ms: peer
                     .and_then(|p| p.rtt_micros)
@@ -272,7 +273,7 @@ pub fn peers(view: &View, known: &[PeerView], counters: &Counters) -> Vec<PeerRo
                 offloads: offloads(counters, traffic),
                 source_ports: traffic.map_or(1, |t| t.source_ports),
                 mtu: peer.and_then(|p| p.mtu),
-                paths: peer.map(|p| paths(view, p)).unwrap_or_default(),
+                paths,
             }
         })
         .collect()
@@ -321,12 +322,12 @@ pub fn add_vxlan(
 }
 
 /// Describes the flaw of the first avoided path.
-fn detour(view: &View, peer: &PeerView) -> Option<String> {
-    let mut all = peer.paths.iter().zip(paths(view, peer));
+fn detour(peer: &PeerView, rows: &[PathRow]) -> Option<String> {
+    let mut all = peer.paths.iter().zip(rows);
     all.find_map(|(known, row)| match known.state {
         PathState::Avoided(flaw) => {
             let to = if row.relay.is_some() { "" } else { "to " };
-            Some(format!("the path {to}{} {flaw}", describe_path(&row)))
+            Some(format!("the path {to}{} {flaw}", describe_path(row)))
         }
         _ => None,
     })
