@@ -669,7 +669,7 @@ impl Paths {
             rank: self.rank(current.path),
             is_gone: is_urgent || is_doubtful,
             is_detour: self.is_detour(),
-            trial: trial.map(|trial| trial.cause),
+            trial: self.trial_cause(),
         };
         choice::choose(current, &candidates)
     }

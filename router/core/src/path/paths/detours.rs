@@ -82,6 +82,10 @@ impl Paths {
         self.trial.is_some()
     }
 
+    pub(super) fn trial_cause(&self) -> Option<Cause> {
+        self.trial.as_ref().map(|trial| trial.cause)
+    }
+
     /// Whether a trial has just begun, and needs relays and uplinks.
     pub(crate) fn wants_rivals(&self) -> bool {
         self.trial.as_ref().is_some_and(Trial::is_new)
@@ -89,8 +93,8 @@ impl Paths {
 
     /// Longest round trip to a relay that could win the running trial.
     pub(crate) fn relay_reach(&self) -> Duration {
-        match (&self.trial, self.shortest()) {
-            (Some(trial), Some(rtt)) if trial.cause == Cause::Delay => rtt / 2,
+        match (self.trial_cause(), self.shortest()) {
+            (Some(Cause::Delay), Some(rtt)) => rtt / 2,
             _ => Duration::MAX,
         }
     }
@@ -166,12 +170,7 @@ impl Paths {
             self.suspicion.end_lasting_loss();
         }
 
-        if may_judge
-            && self
-                .trial
-                .as_ref()
-                .is_none_or(|trial| trial.cause != Cause::Loss)
-        {
+        if may_judge && self.trial_cause() != Some(Cause::Loss) {
             probes.watch = self.suspicion.take_probes();
         }
         if permit.detours && self.grace.is_zero() {
@@ -205,8 +204,7 @@ impl Paths {
         };
 
         let may_search = permit.detours && permit.delay_trial && now >= self.next_search;
-        let running = self.trial.as_ref().map(|trial| trial.cause);
-        let cause = match (running, self.suspicion.cause(now, rtt)) {
+        let cause = match (self.trial_cause(), self.suspicion.cause(now, rtt)) {
             (Some(Cause::Delay), Some(Cause::Loss)) => Cause::Loss,
             (None, Some(Cause::Loss)) if permit.loss_trial => Cause::Loss,
             (None, Some(Cause::Delay)) if may_search => {

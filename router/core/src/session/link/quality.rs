@@ -26,7 +26,10 @@ impl Link {
         registry: &mut Registry,
         out: &mut Vec<SessionEvent>,
     ) {
-        let Some(current) = self.paths.current().filter(|_| self.current.is_some()) else {
+        if self.current.is_none() {
+            return;
+        }
+        let Some(current) = self.paths.current() else {
             return;
         };
 
