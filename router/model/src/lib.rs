@@ -41,6 +41,7 @@ pub mod rule_advice;
 mod secret;
 pub mod service_map;
 pub mod shared_names;
+pub mod shell;
 pub mod sorted_diff;
 pub mod suggestions;
 pub mod tap;
