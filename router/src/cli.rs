@@ -346,6 +346,9 @@ pub(crate) struct TokenArgs {
     /// The hosts leave the cluster with `weft down`, and are removed when they are down for an hour
     #[arg(long)]
     pub(crate) ephemeral: bool,
+    /// After `weft restore`: don't wait for another host, because all of them are lost
+    #[arg(long)]
+    pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) json: JsonFlag,
 }

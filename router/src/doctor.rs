@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use weft_host::config::{FileConfig, Options, UpConfig, kernel_hostname};
 use weft_host::warning::to_warning;
 use weft_model::control::{PeerRow, Severity, Status, Warning};
-use weft_model::objects::ServiceSpec;
+use weft_model::objects::{NodeRow, ServiceSpec};
 use weft_model::ports::rows::PortList;
 use weft_model::warning::ClusterWarning;
 
@@ -74,6 +74,10 @@ pub(crate) fn examine(config: Option<&Path>, requested: Options) -> Diagnosis {
             );
             notes.extend(answers.firewall);
             notes.extend(answers.shared_names);
+            if let Some(only) = NodeRow::only_administrator(&answers.nodes) {
+                let node = only.name.clone();
+                notes.push(DoctorWarning::SingleAdministrator { node }.to_warning());
+            }
         }
         (Some(Err(ClientError::Starting { step, .. })), _) => {
             findings.push(DoctorWarning::Starting { step }.to_warning());
@@ -104,6 +108,7 @@ pub(crate) fn examine(config: Option<&Path>, requested: Options) -> Diagnosis {
 struct Answers {
     status: Status,
     peers: Vec<PeerRow>,
+    nodes: Vec<NodeRow>,
     /// Peers whose loss was measured just now.
     measured: Vec<PeerRow>,
     ports: PortList,
@@ -118,6 +123,7 @@ fn ask(config: &UpConfig) -> Result<Answers, ClientError> {
     Ok(Answers {
         status: client.get("/v1/status")?,
         peers: client.get("/v1/peers")?,
+        nodes: list_if_known(&client, "/v1/nodes")?,
         measured: list_if_known(&client, "/v1/peers/measured")?,
         ports: list_if_known(&client, "/v1/ports/local")?,
         firewall: list_if_known(&client, "/v1/firewall")?,

@@ -80,6 +80,10 @@ pub enum Mutation {
     TrustWorkers,
     /// A stolen key can add records with early sequences, as before 0.6.0.
     NoInventory,
+    /// Each second removal needs approvals, as before 0.7.0.
+    AlwaysWait,
+    /// A restored node signs roster records before it has reached a peer, as before 0.7.0.
+    TrustBackup,
 }
 
 impl Mutation {

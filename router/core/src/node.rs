@@ -45,7 +45,7 @@ use std::time::Duration;
 #[cfg(feature = "deviations")]
 pub use cluster::deviate::Deviation;
 pub use entry::meta::{MetaError, cluster_of, range_of};
-pub use entry::moving::{holds, is_removed};
+pub use entry::moving::{holds, is_last_administrator, is_removed};
 pub use io::{
     Command, CommandError, Input, JoinFailure, Named, NodeConfig, Output, Rehearsal, Reply, Start,
     TableSize, Tunnel,

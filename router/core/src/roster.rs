@@ -21,6 +21,7 @@ mod error;
 mod intake;
 mod link;
 mod note;
+mod restored;
 mod revocations;
 mod seals;
 mod tree;
@@ -49,6 +50,7 @@ pub(crate) use link::reencode;
 use link::{Admission, Body, Link};
 pub use link::{MAX_LINK, Tip};
 pub(crate) use note::Note;
+pub use restored::mark_restored;
 pub use trust::Removal;
 use verdict::{Links, Verdict};
 pub use verdict::{MemberKeys, Revoked};
@@ -142,6 +144,7 @@ pub struct Roster {
     /// were lost in a crash, other records would get their indices, and the chain would be forked.
     unsynced: Option<(NodeId, u32)>,
     has_older_members: bool,
+    is_restored: bool,
     /// X25519 keys that their owners have signed, from the catalog.
     signed_keys: BTreeMap<NodeId, [u8; 32]>,
 }
@@ -232,6 +235,7 @@ impl Roster {
         roster.drop_unrooted();
         roster.judge();
         roster.restore_forks(stored);
+        roster.is_restored = restored::is_marked(stored);
         Ok(roster)
     }
 
@@ -539,6 +543,7 @@ impl Roster {
             intake: BTreeMap::new(),
             unsynced: None,
             has_older_members: false,
+            is_restored: false,
             signed_keys: BTreeMap::new(),
         }
     }
@@ -608,6 +613,7 @@ impl Roster {
             previous,
             &body,
         );
+        self.check_current(me, link.revoked())?;
         self.check(&link)?;
 
         let bytes = link.bytes.clone();

@@ -63,6 +63,9 @@ const GOSSIP_AFTER_CHANGE: Duration = Duration::from_millis(500);
 const PUMP_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a node whose peers don't answer waits before it writes.
 const OWN_LOG_WAIT: Duration = Duration::from_secs(30);
+/// How long a restored node that knows no other members waits for those that joined after its
+/// backup. They call it every 5 s.
+const UNKNOWN_PEERS_WAIT: Duration = Duration::from_secs(12);
 /// How long to wait for the remaining peers after the first answer.
 const ALL_ANSWER_WAIT: Duration = Duration::from_secs(3);
 /// Up to this many peers, new records are pushed to all of them.
@@ -158,6 +161,8 @@ pub struct Sync {
     own_target: u64,
     /// Length of the longest own chain of the roster that a peer has shown.
     own_chain: u32,
+    /// Length of the shortest one. A peer that lies can't hide the others' answers by it.
+    min_own_chain: Option<u32>,
     /// The own log is complete up to `own_target`.
     own_is_known: bool,
     past: Past,
@@ -187,6 +192,7 @@ impl Sync {
             agreed_roster: None,
             own_target: 0,
             own_chain: 0,
+            min_own_chain: None,
             own_is_known: false,
             past: Past::Unsure,
             settled: BTreeMap::new(),
@@ -213,10 +219,20 @@ impl Sync {
         let enough_answered = self.past == Past::Nothing
             || waited >= ALL_ANSWER_WAIT
             || others.all(|m| self.answered.contains(&m.id));
+        let is_alone = roster.members().all(|m| m.id == self.me)
+            && (!roster.is_restored() || waited >= UNKNOWN_PEERS_WAIT);
 
-        (has_own_records && enough_answered)
-            || now >= self.ready_by()
-            || roster.members().all(|m| m.id == self.me)
+        (has_own_records && enough_answered) || now >= self.ready_by() || is_alone
+    }
+
+    /// Whether this node has all of its roster records that some peer has.
+    pub(crate) fn knows_own_chain(&self, roster: &Roster) -> bool {
+        self.min_own_chain
+            .is_some_and(|length| length <= roster.chain_len(&self.me))
+    }
+
+    fn on_own_chain_shown(&mut self, length: u32) {
+        self.min_own_chain = Some(self.min_own_chain.unwrap_or(length).min(length));
     }
 
     /// Sets what the disk has of this node's own records. [`Past::Unsure`] until then.

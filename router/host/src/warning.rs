@@ -79,6 +79,8 @@ pub enum DaemonWarning {
     /// None of several other nodes answers: more likely this one is cut off than all of them are
     /// down.
     CutOff { nodes: usize },
+    /// No member may invite or remove hosts.
+    NoAdministrator,
     /// No host answers on the main uplink any more. Another one is in use.
     UplinkFailed {
         /// This host's address on the other uplink.
@@ -253,6 +255,7 @@ pub fn causes(
     }
     all.extend(name_shared(view));
     all.extend(cut_off(view));
+    all.extend(no_administrator(view));
 
     let unready = view.services.iter().filter(|s| view.lacks_ready(s));
     all.extend(unready.map(|s| DaemonWarning::NoBackendReady {
@@ -293,7 +296,18 @@ pub fn hosts_down(view: &View, since: impl Fn(&str) -> Option<u64>) -> Vec<Daemo
     .collect()
 }
 
+fn no_administrator(view: &View) -> Option<DaemonWarning> {
+    let is_worker = |id: &NodeId| view.admissions.get(id).is_some_and(|a| !a.may_invite);
+    let has_none = is_worker(&view.me) && view.members.iter().all(|member| is_worker(&member.id));
+    has_none.then_some(DaemonWarning::NoAdministrator)
+}
+
 fn cut_off(view: &View) -> Option<DaemonWarning> {
+    // That warning names the more likely causes.
+    if view.waits.contains(&Wait::RestoreUnconfirmed) {
+        return None;
+    }
+
     let others = view.members.iter().filter(|member| member.id != view.me);
     let (down, known): (Vec<&Member>, Vec<&Member>) =
         others.partition(|member| member.liveness == Liveness::Down);
@@ -445,6 +459,11 @@ impl Display for DaemonWarning {
                 "none of the {nodes} other nodes answers, so this host itself is probably cut \
                  off: check its cable, addresses and \
                 routes (ip address, ip route)"
+            ),
+            DaemonWarning::NoAdministrator => f.write_str(
+                "the cluster has no administrator, so nobody can invite or remove hosts; containers \
+                 keep working. To get one, move to a new cluster as backups.md of the manual says. \
+                 First save the services, names and rules: weft export",
             ),
             DaemonWarning::UplinkFailed { spare } => write!(
                 f,

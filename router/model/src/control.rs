@@ -57,6 +57,9 @@ pub struct TokenRequest {
     /// The hosts leave the cluster when they stop, and are removed when they vanish.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ephemeral: bool,
+    /// All other members are lost, so a restored host need not wait for them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// An invitation.
@@ -137,6 +140,15 @@ pub struct Status {
     /// The same warnings for programs, in the same order.
     #[serde(default)]
     pub warning_details: Vec<Warning>,
+}
+
+impl Status {
+    /// Returns the warning that this node is no member any more.
+    pub fn exclusion(&self) -> Option<&Warning> {
+        let codes = ["removed", "let-in-by-removed", "left-out"];
+        let mut warnings = self.warning_details.iter();
+        warnings.find(|warning| codes.contains(&warning.code.as_str()))
+    }
 }
 
 /// DNS queries since the daemon's start, by result.

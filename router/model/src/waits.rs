@@ -1,12 +1,15 @@
 //! Things that wait for other hosts, and limits that are nearly reached. Each ends by itself once
 //! its cause is gone.
 
+mod removal;
+
 use std::fmt;
 
 use serde::{Serialize, Serializer};
 
 use crate::NetworkName;
 use crate::warning::{Node, Remedy};
+pub use removal::{PendingCause, WaitingRemoval};
 
 /// Number of hosts that a message names.
 const MAX_NAMED: usize = 5;
@@ -15,24 +18,9 @@ const MAX_NAMED: usize = 5;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "code", rename_all = "kebab-case")]
 pub enum Wait {
-    /// `by` has requested a removal, which waits until a majority has approved its previous one.
-    RemovalPending {
-        node: Node,
-        by: Node,
-        /// Whether `node` is down. Only then do other hosts act by themselves.
-        is_down: bool,
-        /// Live hosts on which the removal can be requested instead.
-        #[serde(serialize_with = "names")]
-        others: Vec<Node>,
-        /// Members that are down, and can't approve.
-        #[serde(serialize_with = "names")]
-        silent: Vec<Node>,
-        /// An older version has signed it.
-        is_signed: bool,
-        /// It was requested with `--stolen`.
-        #[serde(skip_serializing_if = "std::ops::Not::not")]
-        is_stolen: bool,
-    },
+    RemovalPending(WaitingRemoval),
+    /// This host was restored from a backup, and no other one has answered since.
+    RestoreUnconfirmed,
     /// Too many voters of `owner` are down for it to unlock addresses for other hosts.
     VotersMissing {
         owner: Node,
@@ -64,7 +52,10 @@ impl Wait {
         match self {
             Wait::VotersMissing { silent, needed, .. } => &silent[..silent.len().min(*needed)],
             Wait::CleanupWaits { silent, .. } => silent,
-            Wait::RemovalPending { .. } | Wait::AddressesMissing { .. } | Wait::LimitNear(_) => &[],
+            Wait::RemovalPending(_)
+            | Wait::RestoreUnconfirmed
+            | Wait::AddressesMissing { .. }
+            | Wait::LimitNear(_) => &[],
         }
     }
 
@@ -95,47 +86,13 @@ fn list(nodes: &[Node]) -> String {
 impl fmt::Display for Wait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Wait::RemovalPending {
-                node,
-                by,
-                is_down,
-                others,
-                silent,
-                is_signed,
-                is_stolen,
-            } => {
-                write!(
-                    f,
-                    "{node} is not removed yet: {by} has removed another node before, and a \
-                     majority must approve that first"
-                )?;
-                if !silent.is_empty() {
-                    write!(f, " (down: {})", list(silent))?;
-                }
-
-                let flag = if *is_stolen { " --stolen" } else { "" };
-                match (others.first(), is_down) {
-                    (Some(other), false) => write!(
-                        f,
-                        ". To remove it now, run on {other}: weft node rm {node}{flag}"
-                    )?,
-                    (Some(other), true) => write!(
-                        f,
-                        ". If {node} will never return, run on {other}: weft node rm {node}{flag} \
-                         --force. If that waits too, add a host (weft token), and run it there"
-                    )?,
-                    (None, _) => write!(
-                        f,
-                        ". No other administrator can do it now: start one, or add one (weft \
-                         token), and run there: weft node rm {node}{flag}"
-                    )?,
-                }
-
-                if !is_signed {
-                    write!(f, ". To keep it, run on {by}: weft node rm {node} --cancel")?;
-                }
-                Ok(())
-            }
+            Wait::RemovalPending(removal) => removal.fmt(f),
+            Wait::RestoreUnconfirmed => f.write_str(
+                "this host was restored from a backup, and no other host has answered since, so it \
+                 can't invite or remove hosts. If the cluster's secret was replaced after the \
+                 backup, by a rekey or --stolen, none ever will: restore a later backup, or join \
+                 as a new node after weft reset. If all others are lost: weft token --force",
+            ),
             Wait::VotersMissing {
                 owner,
                 silent,

@@ -42,6 +42,8 @@ pub enum ClusterWarning {
     KeyMismatch { node: Node },
     /// An older worker resolves a conflict of grants differently.
     OwnersDiffer { node: Node },
+    /// An older member takes a removed node for a member.
+    MembersDiffer { node: Node },
     /// This host has replaced the cluster's secret without a command.
     SecretReplaced,
     /// This host has no number left for another peer.
@@ -296,6 +298,11 @@ impl fmt::Display for ClusterWarning {
                 f,
                 "two hosts have claimed the same addresses, and the older weft on {node} routes \
                  them to the wrong one; upgrade that host"
+            ),
+            ClusterWarning::MembersDiffer { node } => write!(
+                f,
+                "the older weft on {node} takes a removed host for a member; upgrade it to 0.6.0 \
+                 or later"
             ),
             ClusterWarning::SecretReplaced => write!(
                 f,

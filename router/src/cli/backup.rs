@@ -131,7 +131,8 @@ pub(super) fn restore(args: &RestoreArgs, environment: &Environment) -> anyhow::
     );
     eprintln!(
         "weft: note: containers that were attached after the backup lose their network; restart \
-         them after weft up"
+         them after weft up. If hosts have joined since, wait until weft node ls shows them before \
+         you invite or remove any"
     );
     Ok(())
 }

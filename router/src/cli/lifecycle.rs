@@ -79,6 +79,11 @@ pub(super) fn up(args: UpArgs, environment: Environment) -> anyhow::Result<ExitC
 
     let client = Client::new(&config.run_dir);
     if let Some(status) = daemon_status(&client)? {
+        if let Some(removal) = status.exclusion()
+            && !config.options.foreground
+        {
+            bail!("{}", removal.text);
+        }
         if let Some(token) = &config.join
             && is_for_another_cluster(&client, token, &status)?
         {
@@ -567,6 +572,7 @@ pub(super) fn reset(environment: &Environment, args: &DownArgs) -> anyhow::Resul
     let run_dir = environment.run_dir()?;
     let client = Client::new(&run_dir);
     note_projects(&client);
+    confirm_last_administrator(&client, &state_dir, args.yes)?;
     confirm_disconnect(&client, "permanently", args.yes)?;
 
     leave_cluster(&client)?;
@@ -578,6 +584,24 @@ pub(super) fn reset(environment: &Environment, args: &DownArgs) -> anyhow::Resul
         .with_context(|| format!("can't delete the state in {}", state_dir.display()))?;
     show::line("this host's membership and state are deleted");
     Ok(())
+}
+
+/// Warns if only workers would remain, and asks in a terminal.
+fn confirm_last_administrator(client: &Client, state_dir: &Path, yes: bool) -> anyhow::Result<()> {
+    let is_last = match client.get::<Vec<NodeRow>>("/v1/nodes") {
+        Ok(members) => NodeRow::only_administrator(&members).is_some_and(|only| only.me),
+        // A reset must work with damaged state, too.
+        Err(_) => weft_daemon::is_last_administrator(state_dir).unwrap_or(false),
+    };
+    if !is_last {
+        return Ok(());
+    }
+
+    eprintln!(
+        "weft: warning: this is the cluster's last administrator, and without it nobody can ever \
+         invite or remove a host. To keep the cluster, first join another one: weft token"
+    );
+    confirm("Leave the workers without an administrator?", yes)
 }
 
 /// Says how Compose projects keep a network, while the daemon can still move them.
@@ -634,8 +658,7 @@ fn reason_to_stay(client: &Client, status: &Status) -> Option<&'static str> {
         return Some(RUNS_TWICE);
     }
     // Nobody answers a former member.
-    let mut codes = status.warning_details.iter().map(|w| w.code.as_str());
-    if codes.any(|code| ["removed", "left-out", "let-in-by-removed"].contains(&code)) {
+    if status.exclusion().is_some() {
         return None;
     }
 

@@ -9,6 +9,9 @@ use crate::client::Client;
 use crate::consent::confirm;
 use crate::show;
 
+const NEW_BACKUPS: &str =
+    "earlier backups can't return to the cluster; replace them: weft backup FILE";
+
 pub(super) fn invite(args: &TokenArgs, client: &Client) -> anyhow::Result<()> {
     let request = TokenRequest {
         ttl_secs: args.ttl.as_secs(),
@@ -17,6 +20,7 @@ pub(super) fn invite(args: &TokenArgs, client: &Client) -> anyhow::Result<()> {
         no_publish: args.no_publish || args.worker,
         no_invite: args.no_invite || args.worker,
         ephemeral: args.ephemeral,
+        force: args.force,
     };
     let reply: TokenReply = client.post("/v1/token", &request)?;
     show::data(args.json.json, &reply, |reply| reply.token.clone());
@@ -131,6 +135,7 @@ pub(super) fn rekey(args: &NodeRekeyArgs, client: &Client) -> anyhow::Result<()>
         return Ok(());
     }
 
+    eprintln!("note: {NEW_BACKUPS}");
     if let Some(older) = older_daemon(client) {
         eprintln!("warning: earlier invitations stay valid while a node is down: {older}");
     } else if !rekeying.waiting_for.is_empty() {
@@ -203,7 +208,7 @@ fn theft_report(removed: &Removed, left: &AfterTheft) -> String {
 
     let mut text = format!(
         "removed {name} ({node}) and replaced the cluster's secret; earlier invitations are \
-         invalid\n\nleft to do:"
+         invalid\n{NEW_BACKUPS}\n\nleft to do:"
     );
     for step in steps {
         text += &format!("\n* {}", step.replace('\n', "\n    "));

@@ -18,7 +18,7 @@ pub(super) fn findings(status: &Status, peers: &[PeerRow]) -> Vec<Warning> {
     }
 
     // If no node answers, the problem is most likely this host.
-    let peers = if has_warning(status, "cut-off") {
+    let peers = if has_warning(status, "cut-off") || has_warning(status, "restore-unconfirmed") {
         &[]
     } else {
         peers

@@ -56,6 +56,10 @@ pub(super) enum DoctorWarning {
     NoFastPath {
         why: String,
     },
+    /// Note: all other members are workers.
+    SingleAdministrator {
+        node: Label,
+    },
     Starting {
         step: String,
     },
@@ -137,6 +141,11 @@ impl fmt::Display for DoctorWarning {
                  CPU time; in an unprivileged container this is normal, and weft works without \
                  them"
             ),
+            DoctorWarning::SingleAdministrator { node } => write!(
+                f,
+                "{node} is the only administrator, and without it nobody can invite or remove \
+                 hosts; invite a second one (weft token), or keep a backup of it (weft backup)"
+            ),
             DoctorWarning::Starting { step } => {
                 write!(f, "weft is starting: {step}; try again in a moment")
             }
@@ -186,6 +195,7 @@ impl Remedy for DoctorWarning {
             | DoctorWarning::RelayedPortDropped { .. }
             | DoctorWarning::PublishedPastFirewall { .. }
             | DoctorWarning::NoFastPath { .. }
+            | DoctorWarning::SingleAdministrator { .. }
             | DoctorWarning::Starting { .. }
             | DoctorWarning::NoAnswer { .. }
             | DoctorWarning::PeerDown { .. } => None,

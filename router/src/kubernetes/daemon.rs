@@ -22,9 +22,6 @@ use super::election::Own;
 use super::nodes::Pod;
 use crate::client::{Client, ClientError};
 
-/// Codes of the warnings that this node is no member any more.
-const REMOVED: [&str; 3] = ["removed", "let-in-by-removed", "left-out"];
-
 pub(super) enum Start {
     Resume,
     /// Replace the daemon of the previous pod without an interruption.
@@ -94,11 +91,6 @@ pub(super) async fn status() -> Result<Option<Status>> {
         answer => answer.map(Some),
     })
     .await
-}
-
-pub(super) fn is_removed(status: &Status) -> bool {
-    let mut warnings = status.warning_details.iter();
-    warnings.any(|warning| REMOVED.contains(&warning.code.as_str()))
 }
 
 /// Fails if a running daemon belongs to the host, and not to one of weft's pods.

@@ -6,7 +6,7 @@ use weft_kubernetes::client::ApiClient;
 use weft_model::objects::{Liveness, NodeRow, RemoveRequest};
 
 use super::daemon;
-use super::election::{Own, may_invite};
+use super::election::Own;
 use super::nodes::{self, Node, NodeRef};
 use super::secret::{Changes, Entries, Entry, SecretClient};
 
@@ -80,7 +80,7 @@ pub(super) fn check_equal_rights(own: &Own, entries: &Entries) -> Result<()> {
         .map(|row| row.name.as_str())
         .collect();
     ensure!(
-        weaker.is_empty() || !may_invite(&own.me),
+        weaker.is_empty() || !own.me.may_invite(),
         "{} can get this node's rights through the Secret; let all nodes of Kubernetes join with \
          the same rights",
         weaker.join(", ")
@@ -153,7 +153,7 @@ fn is_responsible(own: &Own, entries: &Entries) -> bool {
     let first = own
         .members
         .iter()
-        .filter(|row| row.liveness != Liveness::Down && may_invite(row))
+        .filter(|row| row.liveness != Liveness::Down && row.may_invite())
         .filter(|row| entries.get(&row.node).is_some_and(|e| e.node.is_some()))
         .min_by_key(|row| &row.node);
     first.is_some_and(|row| row.me)

@@ -89,10 +89,6 @@ pub(super) fn standing(own: &Own, entries: &Entries) -> Standing {
     }
 }
 
-pub(super) fn may_invite(member: &NodeRow) -> bool {
-    !member.lacks.iter().any(|right| right == "invite")
-}
-
 /// The content of the Secret.
 pub(super) struct Stored<'a> {
     pub(super) invitation: Option<&'a TokenBody>,
@@ -127,7 +123,7 @@ pub(super) enum Conflict {
 
 /// `now` is in seconds since 1970.
 pub(super) fn next_step(own: &Own, stored: &Stored<'_>, now: u64) -> Step {
-    let may_invite = may_invite(&own.me);
+    let may_invite = own.me.may_invite();
     let Some(invitation) = stored.invitation else {
         return match (may_invite, own.is_unused()) {
             (false, _) => Step::Stay,
@@ -155,7 +151,7 @@ fn step_in_conflict(own: &Own, stored: &Stored<'_>, other: &str) -> Step {
     let is_elected = stored.elected == Some(other);
     let ours = Rank::of(&own.cluster, stored.entries);
     let theirs = Rank::of(other, stored.entries);
-    if is_elected && ours > theirs && !own.is_unused() && may_invite(&own.me) {
+    if is_elected && ours > theirs && !own.is_unused() && own.me.may_invite() {
         return Step::Claim;
     }
 
@@ -203,6 +199,7 @@ pub(super) fn invitation_request(own: &Own, previous: Option<&TokenBody>) -> Tok
         no_publish: !may_publish || previous.is_some_and(|body| !body.may_publish()),
         no_invite: previous.is_some_and(|body| !body.may_invite()),
         ephemeral: own.me.ephemeral || previous.is_some_and(TokenBody::is_ephemeral),
+        force: false,
     }
 }
 

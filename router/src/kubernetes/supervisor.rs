@@ -170,7 +170,7 @@ impl Supervisor<'_> {
             }
             (Some(daemon), Some(status)) if daemon.has_pid(status.pid) => {
                 daemon.is_joining = false;
-                if daemon::is_removed(&status) {
+                if status.exclusion().is_some() {
                     self.stop_daemon().await?;
                     return Ok(Next::Soon);
                 }

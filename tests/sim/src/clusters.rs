@@ -320,6 +320,7 @@ impl Cluster {
         } else if self.forgers().is_empty() && !self.restored_alone {
             self.check_objects();
             self.remove_two_with_one_key();
+            self.check_administrator();
         }
         agreed
     }

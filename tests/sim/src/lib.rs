@@ -20,6 +20,7 @@ pub mod disk;
 pub mod faults;
 pub mod figures;
 pub mod liars;
+pub mod lockout;
 pub mod members;
 pub mod net;
 pub mod nodes;

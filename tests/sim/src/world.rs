@@ -123,6 +123,12 @@ impl<M: Machine> Host<M> {
         self.disk.durable()
     }
 
+    /// Changes the disk while the host is off.
+    pub fn write_offline(&mut self, batch: M::Batch) {
+        self.disk.write(0, batch);
+        self.disk.sync(0);
+    }
+
     /// Number of times its disk was restored.
     pub fn turns(&self) -> u64 {
         self.turns

@@ -301,6 +301,10 @@ pub(super) fn roster_refusal(
          a new cluster has room again"
     } else if roster.size() > RELEASED_MAX_ROSTER && !request.abilities.has(Abilities::CLEANUP) {
         "the cluster has had more hosts than this version of weft can read; install 0.4.0 or later"
+    } else if !request.abilities.has(Abilities::CONTAINMENT) && roster.needs_seals() {
+        "this version of weft would trust a host that was removed; install 0.6.0 or later"
+    } else if roster.is_restored() {
+        "this member was restored from a backup and has reached no other; run there: weft status"
     } else if !roster.is_member(me) {
         "the member that answered was removed; create a new invitation with: weft token"
     } else if !roster.rights_of(me).has(Rights::INVITE) {

@@ -56,11 +56,11 @@ pub(super) fn check_rights(command: &Command, rights: Rights) -> Result<(), Comm
             Rights::INVITE,
             "this host was invited without the right to invite others; use an administrator",
         ),
-        Command::RemoveNode { .. } => (
+        Command::RemoveNode { .. } | Command::RemoveStolen { .. } => (
             Rights::REVOKE,
             "this host was invited without the right to remove others; use an administrator",
         ),
-        Command::ReplaceSecret | Command::RemoveStolen { .. } => (
+        Command::ReplaceSecret => (
             Rights(Rights::PUBLISH.0 | Rights::REVOKE.0),
             "this host was invited with fewer rights; use another host",
         ),

@@ -3,9 +3,10 @@
 //! removal ([`super::space`]), or at once if an administrator declares the node destroyed.
 //!
 //! INVARIANT: without an administrator, a member never approves the removal of a node that it saw
-//! running, unless the removal of a stolen worker waits for that.
+//! running, unless only the removals of dead or stolen nodes wait for that.
 
 pub(super) mod ephemeral;
+mod exempt;
 pub(super) mod lookup;
 pub(super) mod majority;
 mod observed;
@@ -23,6 +24,7 @@ use crate::mutation;
 use crate::mutation::Mutation;
 use crate::roster::Roster;
 use crate::store::{Batch, Stored};
+use exempt::Exemptions;
 use observed::{Observations, Observed};
 use pending::{Requested, is_signed, pending_removals, still_pending, waits_only_for};
 use weft_model::warning::ClusterWarning;
@@ -101,6 +103,7 @@ pub(super) struct Removals {
     /// Revision of the roster for which `seen` is complete.
     classified: u64,
     observations: Observations,
+    pub(super) exemptions: Exemptions,
     /// When this node first saw each pending removal, by requester and subject.
     first_seen: BTreeMap<(NodeId, NodeId), Now>,
     /// Number of approvals, and revision of the roster, for which this node's next revocation would
@@ -201,22 +204,15 @@ impl Removals {
         replica: &Replica,
         peers: &Peers,
     ) -> bool {
-        // Workers can't run the command, so a single administrator could remove only one of them.
-        let roster = replica.roster();
-        let mut stolen = replica.catalog.pending_rekeys(by);
-        stolen.retain(|id| roster.is_member(id) && roster.is_worker(id));
-        if !stolen.is_empty()
-            && waits_only_for(by, replica, |id| stolen.contains(id) || peers.is_down(id))
-        {
+        let stolen = replica.catalog.pending_rekeys(by);
+        if waits_only_for(by, replica, |id| stolen.contains(id) || peers.is_down(id)) {
             return true;
         }
 
-        match self.observations.get(removed) {
-            Observed::Down => true,
-            Observed::Running => false,
-            // All witnesses may have been replaced since, and dead hosts must remain removable.
-            Observed::Unknown => waits_only_for(by, replica, |id| peers.is_down(id)),
-        }
+        // All removals count. Otherwise each dead node would let a script remove a running one.
+        let mut all = replica.roster().revoked().iter();
+        self.observations.get(removed) == Observed::Down
+            && !all.any(|(id, end)| end.by == *by && self.observations.get(id) == Observed::Running)
     }
 
     /// Returns a warning, the first time that this node finds that it is no member any more.

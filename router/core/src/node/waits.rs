@@ -41,6 +41,12 @@ pub(super) fn all_waits(replica: &Replica, peers: &Peers, space: &Space) -> Vec<
         return Vec::new();
     }
 
+    // The other waits would advise commands that this node refuses.
+    let is_unanswered = peers.alive().is_empty() && peers.unheard_until().is_none();
+    if is_unanswered && replica.roster().check_current(replica.id(), None).is_err() {
+        return vec![Wait::RestoreUnconfirmed];
+    }
+
     let mut waits = removal_waits(replica, peers);
     let live = replica.member_ids().filter(|id| !peers.is_down(id));
     // Hosts that miss the same voters need the same commands.

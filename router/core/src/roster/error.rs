@@ -32,6 +32,12 @@ pub enum RosterError {
          hosts, or use another host"
     )]
     Full,
+    #[error(
+        "this host was restored from a backup and has reached no other host since, so a change of \
+         the members could divide the cluster; see: weft status. If all others are lost: weft \
+         token --force"
+    )]
+    Restored,
     /// This node lacks the right, or is no member.
     #[error("this node has no right to do that")]
     NoRight,

@@ -165,7 +165,18 @@ impl Roster {
         }
 
         let end = self.revoked().get(id)?;
-        let seal = Note::seal(&end.record);
+        self.unsigned_seal(issuer, &end.record)
+    }
+
+    /// Returns the seal that puts a waiting revocation by `issuer` in force.
+    pub(crate) fn seal_of_waiting(&self, issuer: &NodeId, subject: &NodeId) -> Option<Note> {
+        let mut own = self.chains.get(issuer)?.iter();
+        let revocation = own.rfind(|link| link.revoked() == Some(*subject))?;
+        self.unsigned_seal(issuer, &revocation.hash)
+    }
+
+    fn unsigned_seal(&self, issuer: &NodeId, revocation: &[u8; 32]) -> Option<Note> {
+        let seal = Note::seal(revocation);
         let mut own = self.chains.get(issuer).into_iter().flatten();
         (!own.any(|link| link.body == Body::Note(seal))).then_some(seal)
     }
@@ -174,6 +185,19 @@ impl Roster {
     pub(crate) fn would_change_members(&self, issuer: &NodeId, seal: Note) -> bool {
         let after = self.verdict_with(issuer, Body::Note(seal));
         after.members != self.verdict.members || after.revoked != self.verdict.revoked
+    }
+
+    /// Whether a version without seals would take a removed node for a member.
+    pub(crate) fn needs_seals(&self) -> bool {
+        if self.verdict.sealed.is_empty() {
+            return false;
+        }
+
+        let all = self.chains.values().flatten().chain(self.valid_loose());
+        let unsealed = all.filter(|link| !matches!(link.body, Body::Note(Note::Seal(_))));
+        let links: Links<'_> = unsealed.map(|l| ((l.issuer, l.index), l)).collect();
+        let older = verdict::judge(&self.founder, &links, &self.forked());
+        older.members.keys().any(|id| !self.is_member(id))
     }
 
     /// The verdict if `issuer` signed this record now.

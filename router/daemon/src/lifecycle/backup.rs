@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use tar::{Archive, Builder, Header};
 use weft_core::node;
+use weft_core::roster::mark_restored;
 use weft_core::store::Stored;
 use weft_host::config::Options;
 use weft_host::store::database;
@@ -126,7 +127,7 @@ pub(super) fn end_restore(directory: &Path) {
     let _ = fs::remove_file(directory.join(RESTORED));
 }
 
-/// Reads and checks a backup. Returns its files and its node.
+/// Reads and checks a backup. Returns the files to restore, and its node.
 fn unpack(backup: impl Read) -> Result<(Files, NodeId)> {
     let mut files = Files::new();
     for entry in Archive::new(backup.take(MAX_BACKUP)).entries()? {
@@ -148,8 +149,11 @@ fn unpack(backup: impl Read) -> Result<(Files, NodeId)> {
     let member = membership::parse(file(MEMBER)?).map(|(_, node)| node);
     ensure!(member == Some(id), "its key is damaged");
 
-    let rows = database::from_bytes(file(DATABASE)?).context("its database is damaged")?;
+    let mut rows = database::from_bytes(file(DATABASE)?).context("its database is damaged")?;
     ensure!(node::cluster_of(&rows)?.is_some(), "its database is empty");
+
+    rows.apply(&mark_restored());
+    files.insert(DATABASE, database::to_bytes(rows)?);
     Ok((files, id))
 }
 

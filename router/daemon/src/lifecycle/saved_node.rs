@@ -4,12 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use weft_core::node;
 use weft_host::store::database;
 
 use super::membership::MEMBER;
-use super::state::{self, StateDir};
+use super::state::{self, DATABASE, IDENTITY, StateDir, parse_identity};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SavedNode {
@@ -42,6 +42,13 @@ impl SavedNode {
             Ok(Self::Member { is_movable })
         }
     }
+}
+
+/// Whether the saved node is the only administrator of other hosts. Changes no file.
+pub fn is_last_administrator(state_dir: &Path) -> Result<bool> {
+    let identity = parse_identity(&fs::read(state_dir.join(IDENTITY))?).context("damaged key")?;
+    let stored = database::from_bytes(&fs::read(state_dir.join(DATABASE))?)?;
+    Ok(node::is_last_administrator(&stored, &identity.id()))
 }
 
 /// Returns when this host created or joined its cluster.

@@ -61,6 +61,8 @@ impl Abilities {
     /// Applies [`Scheduling`](super::Scheduling), and reports the connections of backends. Uses the
     /// table of the scheduler `source` for affinity once all members can.
     pub const SCHEDULERS: Abilities = Abilities(1 << 23);
+    /// Removes dead and stolen nodes without approvals.
+    pub const EXEMPT_REMOVALS: Abilities = Abilities(1 << 24);
     /// All abilities of this version.
     pub const OURS: Abilities = Abilities(
         Self::LONGER_VALUES.0
@@ -83,7 +85,8 @@ impl Abilities {
             | Self::QUALIFIED_NAMES.0
             | Self::LISTENERS.0
             | Self::PROJECT_VIPS.0
-            | Self::SCHEDULERS.0,
+            | Self::SCHEDULERS.0
+            | Self::EXEMPT_REMOVALS.0,
     );
 
     /// Abilities that this node announces. A simulated older version knows no sweeps or seals.

@@ -161,6 +161,19 @@ pub struct NodeRow {
     pub ephemeral: bool,
 }
 
+impl NodeRow {
+    pub fn may_invite(&self) -> bool {
+        !self.lacks.iter().any(|right| right == "invite")
+    }
+
+    /// Returns the administrator of a cluster whose other members are all workers.
+    pub fn only_administrator(members: &[Self]) -> Option<&Self> {
+        let mut administrators = members.iter().filter(|row| row.may_invite());
+        let first = administrators.next()?;
+        (members.len() > 1 && administrators.next().is_none()).then_some(first)
+    }
+}
+
 /// Label of the endpoint of a host that is removed from the cluster when it stops or vanishes.
 pub const EPHEMERAL_LABEL: &str = "weft.ephemeral";
 

@@ -1,4 +1,5 @@
-//! One key removes one running host, also if the voters restart between its removals.
+//! One key removes one running host, also if the voters restart between its removals. But it
+//! removes any number of dead and stolen ones.
 
 use std::time::Duration;
 
@@ -6,11 +7,40 @@ use weft_core::node::Command;
 
 use super::Cluster;
 use crate::faults::Action;
+use crate::lockout::Operator;
 
 /// Longer than a start, and than each member's turn to approve.
 const APPROVED_WITHIN: Duration = Duration::from_secs(8);
 
 impl Cluster {
+    /// Checks that some member can still invite and remove. The ledger does not follow that.
+    pub(super) fn check_administrator(&mut self) {
+        let mut hosts = self.able();
+        hosts.retain(|host| {
+            let mut rosters = self
+                .world
+                .running()
+                .filter_map(|(_, shell)| shell.node().roster());
+            !rosters.any(|roster| roster.revoked().contains_key(&self.id_of(*host)))
+        });
+        let Some(host) = self.one_of(&hosts).filter(|_| !self.is_mixed) else {
+            return;
+        };
+
+        let mut operator = Operator {
+            world: &mut self.world,
+            invitation: self.invitation.clone(),
+            next: &mut self.next,
+            host,
+        };
+        let Some(&stolen) = operator.peers().first() else {
+            return;
+        };
+        if let Err(error) = operator.check(Some(stolen), stolen) {
+            self.violation(format!("{host} is locked out: {error}"));
+        }
+    }
+
     /// In a third of the runs, one host tries to remove two running ones. This ends the run,
     /// because the ledger does not follow it.
     pub(super) fn remove_two_with_one_key(&mut self) {

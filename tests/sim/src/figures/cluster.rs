@@ -12,6 +12,7 @@ use weft_model::objects::{EndpointKind, Kind, NameSpec};
 use weft_model::{AddressPlan, Label, NodeId, Now};
 
 use crate::faults::Action;
+use crate::lockout::Operator;
 use crate::net::Weather;
 use crate::nodes::{self, Invitation, Shell, Versions, some_address};
 use crate::world::World;
@@ -108,6 +109,15 @@ impl Cluster {
         self.invitation.borrow_mut().special.insert(host, token);
         self.world.act(Action::Boot(host));
         self.until(limit, |cluster| cluster.is_ready(host))
+    }
+
+    pub fn operator(&mut self, host: usize) -> Operator<'_> {
+        Operator {
+            world: &mut self.world,
+            invitation: self.invitation.clone(),
+            next: &mut self.next,
+            host,
+        }
     }
 
     /// Bytes of all keys and values in a host's database.

@@ -159,7 +159,7 @@ impl Stage {
     }
 
     /// Runs a command once the host has started, which a liar can delay by half a minute.
-    pub(super) fn insist(&mut self, host: usize, command: Command) -> Result<Reply, String> {
+    pub(crate) fn insist(&mut self, host: usize, command: Command) -> Result<Reply, String> {
         self.cluster.until(Duration::from_secs(45), |cluster| {
             cluster.world.hosts[host]
                 .machine
@@ -260,7 +260,7 @@ impl Stage {
         self.cluster.world.hosts[host].machine.as_mut()?.view()
     }
 
-    fn draw(&mut self, end: usize) -> usize {
+    pub(crate) fn draw(&mut self, end: usize) -> usize {
         self.cluster.world.random().range(end as u64) as usize
     }
 }

@@ -15,6 +15,7 @@ mod detours;
 mod health;
 mod large;
 mod liars;
+mod lockout;
 mod manual;
 mod members;
 mod mixed;

@@ -52,8 +52,12 @@ fn world(mutation: Mutation) -> (Vec<Kind>, usize) {
         | Mutation::OldAtOnce => {
             unreachable!("ageing.rs and turnover.rs use these")
         }
-        Mutation::NeverSeal | Mutation::TrustWorkers | Mutation::NoInventory => {
-            unreachable!("liars.rs uses these")
+        Mutation::NeverSeal
+        | Mutation::TrustWorkers
+        | Mutation::NoInventory
+        | Mutation::AlwaysWait
+        | Mutation::TrustBackup => {
+            unreachable!("liars.rs and lockout.rs use these")
         }
     }
 }

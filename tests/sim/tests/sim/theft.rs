@@ -5,7 +5,7 @@ use std::time::Duration;
 use weft_core::node::{Command, Deviation, Reply};
 use weft_core::roster::Rights;
 use weft_model::Secret;
-use weft_model::objects::{AfterTheft, Kind, Lineage, Object};
+use weft_model::objects::{Abilities, AfterTheft, Kind, Lineage, NodeInfo, Object};
 use weft_sim::faults::Action;
 use weft_sim::liars::forger::{admission, records_frame, revocation, roster_frame, sign};
 use weft_sim::liars::stage::{Stage, administrator, worker};
@@ -14,6 +14,32 @@ const A_WHILE: Duration = Duration::from_secs(30);
 
 fn administrators(seed: u64, count: usize) -> Stage {
     Stage::with(seed, &vec![administrator(); count - 1]).unwrap()
+}
+
+/// Host 0 has removed host 4, and can't get approvals: all others are down. Host 2 has announced
+/// the abilities of 0.5.0.
+fn beside_an_older_host() -> Stage {
+    let mut stage = administrators(1, 5);
+    let catalog = stage.node(2).unwrap().catalog().unwrap();
+    let info = NodeInfo {
+        caps: Abilities::CONTAINMENT.0 - 1,
+        ..catalog.nodes()[&stage.id(2)].clone()
+    };
+    let info = Object::NodeInfo(info);
+    let older = Deviation::Record {
+        kind: info.kind().0,
+        key: info.key(),
+        value: Some(info.encode(Lineage::default())),
+        ahead: Duration::ZERO,
+    };
+    stage.misbehave(2, older);
+    stage.run(Duration::from_millis(50));
+    stage.stop(2);
+    remove(&mut stage, 0, 4);
+    stage.stop(1);
+    stage.stop(3);
+    stage.run(A_WHILE);
+    stage
 }
 
 fn remove(stage: &mut Stage, by: usize, host: usize) {
@@ -122,28 +148,32 @@ fn a_theft_lists_invited_and_silent_hosts_and_removes_none_of_them() {
 
 #[test]
 fn the_secret_is_replaced_only_once_a_waiting_removal_is_in_force() {
-    let mut stage = administrators(1, 5);
-    remove(&mut stage, 0, 4);
+    let mut stage = beside_an_older_host();
     let error = remove_stolen(&mut stage, 0, 3).unwrap_err();
     assert!(error.contains("still has access"), "{error}");
     assert_eq!(stage.secret(0), None);
 
     stage.stop(0);
+    stage.start(1);
+    stage.run(2 * A_WHILE);
     remove(&mut stage, 1, 3);
     stage.start(0);
     stage.run(A_WHILE);
     assert!(stage.secret(1).is_some());
+    stage.start(3);
+    stage.run(A_WHILE);
     assert_eq!(stage.secret(3), None);
 }
 
 #[test]
 fn a_cancelled_removal_replaces_no_secret() {
-    let mut stage = administrators(1, 5);
-    remove(&mut stage, 0, 4);
+    let mut stage = beside_an_older_host();
     remove_stolen(&mut stage, 0, 3).unwrap_err();
     stage
         .ask(0, Command::CancelRemoval("host-3".to_owned()))
         .unwrap();
+    stage.start(1);
+    stage.run(A_WHILE);
     remove(&mut stage, 1, 3);
     stage.run(A_WHILE);
     assert_eq!(stage.secret(0), None);
@@ -340,20 +370,18 @@ fn one_administrator_removes_all_its_running_workers_as_stolen() {
 }
 
 #[test]
-fn the_advice_for_a_waiting_theft_keeps_its_flag_and_names_no_host_that_waits() {
-    let mut stage = administrators(1, 5);
-    remove(&mut stage, 0, 4);
-    remove(&mut stage, 1, 3);
-    let error = remove_stolen(&mut stage, 0, 2).unwrap_err();
-    assert!(
-        error.contains("run on host-1: weft node rm host-2 --stolen"),
-        "{error}"
-    );
-    let error = remove_stolen(&mut stage, 1, 2).unwrap_err();
-    assert!(
-        error.contains("run there: weft node rm host-2 --stolen"),
-        "{error}"
-    );
+fn a_waiting_theft_names_the_older_host_and_ends_with_its_removal() {
+    let mut stage = beside_an_older_host();
+    let error = remove_stolen(&mut stage, 0, 3).unwrap_err();
+    for part in [
+        "run there: weft node rm host-3 --stolen",
+        "older weft: host-2",
+    ] {
+        assert!(error.contains(part), "{error}");
+    }
+
+    remove_stolen(&mut stage, 0, 2).unwrap();
+    assert_eq!(stage.roster(0).members().len(), 2);
 }
 
 #[test]
@@ -370,18 +398,16 @@ fn a_replacement_with_the_stolen_hosts_name_is_not_removed() {
 }
 
 #[test]
-fn the_waiting_removal_of_a_dead_host_does_not_protect_a_stolen_worker() {
+fn the_waiting_removal_of_a_running_host_does_not_protect_a_stolen_worker() {
     let mut stage = Stage::with(1, &vec![worker(); 5]).unwrap();
     remove(&mut stage, 0, 1);
-    stage.stop(2);
-    stage.run(A_WHILE);
     let node = "host-2".to_owned();
     stage
         .ask(0, Command::RemoveNode { node, force: false })
         .unwrap_err();
 
     remove_stolen(&mut stage, 0, 3).unwrap();
-    assert!(!stage.roster(4).is_member(&stage.id(3)));
+    assert_eq!(stage.cluster.operator(4).peers(), [0, 2, 5]);
 }
 
 #[test]

@@ -225,6 +225,9 @@ impl Cluster {
                     &self.peers,
                     &mut self.random,
                 )?;
+                if request.force {
+                    self.end_restore(out);
+                }
                 out.push(Output::Reply(id, Ok(Reply::Token(token.text()))));
             }
             Command::RemoveNode { node, force } => {

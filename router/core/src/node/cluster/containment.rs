@@ -135,6 +135,20 @@ impl Cluster {
         }
     }
 
+    /// Warns of members that went back to a version in which a removal has no effect.
+    pub(super) fn check_older_rosters(&mut self, out: &mut Vec<Output>) {
+        let older: Vec<NodeId> = self.older_members().collect();
+        if older.is_empty() || !self.replica.roster().needs_seals() {
+            return;
+        }
+
+        for id in older {
+            let node = self.replica.describe_node(&id);
+            self.upkeep
+                .warn_once(ClusterWarning::MembersDiffer { node }, out);
+        }
+    }
+
     /// Makes the workers' grants that are in force permanent.
     pub(super) fn confirm_grants(&mut self, now: Now, out: &mut Vec<Output>) {
         if !self.space.awaits_administrator() {

@@ -256,6 +256,7 @@ impl Cluster {
                         "the secret can't be replaced from here: {error}"
                     ))
                 })?;
+            self.remove_exempt(now, out);
             self.rekey_after_thefts(now, out);
         }
 
@@ -358,6 +359,9 @@ impl Cluster {
     ) -> Result<(), CommandError> {
         let me = self.replica.id();
         let subject = removal.subject;
+        let current = self.replica.roster().check_current(me, Some(subject));
+        current.map_err(CommandError::conflict)?;
+
         // A repeated request keeps `--force`.
         removal.is_forced |= was_forced_here(&subject, &self.replica);
 
@@ -370,11 +374,10 @@ impl Cluster {
                 .map_err(CommandError::conflict)?;
         }
 
-        // A revocation has no field for `--force`, so the request is recorded while a forced one
-        // waits.
-        let waits_forced =
-            removal.is_forced && !removal.is_for_other && self.replica.roster().is_member(&subject);
-        if self.replica.roster().has_revoked(&me, &subject) && !waits_forced {
+        // A signed revocation that waits needs the request too, for `--force` and for its exemption.
+        let roster = self.replica.roster();
+        let waits = !removal.is_for_other && roster.is_member(&subject);
+        if roster.has_revoked(&me, &subject) && !waits {
             return Ok(());
         }
         self.put(now, &Object::PendingRemoval(removal), Vec::new(), out)
@@ -388,6 +391,10 @@ impl Cluster {
         }
 
         self.approve_dead_removals(now, out);
+        // A host that was away may not know yet whom the nodes have admitted.
+        if self.has_caught_up() {
+            self.remove_exempt(now, out);
+        }
         let own: Vec<_> = self
             .replica
             .catalog
@@ -403,16 +410,36 @@ impl Cluster {
         }
     }
 
+    /// Puts the removals in force that need no approvals.
+    fn remove_exempt(&mut self, now: Now, out: &mut Vec<Output>) {
+        let me = self.replica.id();
+        for subject in self
+            .removals
+            .exemptions
+            .update(now, &self.replica, &self.peers)
+        {
+            if !self.replica.roster().has_revoked(&me, &subject) {
+                // If this node's chain is full, the removal keeps waiting.
+                let _ = self.revoke(now, &subject, out);
+            }
+            if let Some(seal) = self.replica.roster().seal_of_waiting(&me, &subject) {
+                self.publish_note(now, seal, out);
+            }
+            if !self.replica.roster().is_member(&subject) {
+                self.space.wake(now);
+            }
+        }
+    }
+
     fn advance_own(&mut self, now: Now, removal: PendingRemoval, out: &mut Vec<Output>) {
         let subject = removal.subject;
         if is_still_wanted(&removal, &self.replica, &self.peers) {
             let me = self.replica.id();
             let roster = self.replica.roster();
-            if roster.has_revoked(&me, &subject) {
-                return;
-            }
-            // A host that was away may not know yet whom the node has admitted.
-            if !self.has_caught_up() || !self.removals.may_revoke_now(&me, &subject, roster) {
+            if roster.has_revoked(&me, &subject)
+                || !self.has_caught_up()
+                || !self.removals.may_revoke_now(&me, &subject, roster)
+            {
                 return self.space.wake(now.plus(TURN));
             }
 

@@ -42,13 +42,15 @@ impl Cluster {
                 continue;
             }
 
-            // After an error, the request stays, and the command reports it.
-            let replaced = self.replace_secret(now, Vec::new(), out);
-            if replaced.is_ok() {
+            // The command reports a missing right, and an error, after which the request stays.
+            if self.replica.rights().has(Rights::PUBLISH) {
+                if self.replace_secret(now, Vec::new(), out).is_err() {
+                    continue;
+                }
                 self.close_log(now, &subject, out);
-                // A tombstone is shorter than its record, so it always fits.
-                let _ = self.remove(now, Kind::PENDING_REKEY, &subject.0, Vec::new(), out);
             }
+            // A tombstone is shorter than its record, so it always fits.
+            let _ = self.remove(now, Kind::PENDING_REKEY, &subject.0, Vec::new(), out);
         }
     }
 

@@ -30,6 +30,13 @@ impl Cluster {
             self.begin_writing(now, out);
         }
 
+        let roster = self.replica.roster();
+        if roster.is_restored()
+            && (self.sync.knows_own_chain(roster) || roster.members().len() == 1)
+        {
+            self.end_restore(out);
+        }
+
         if !self.lifecycle.is_announced() {
             let must_wait = self.await_space(now);
             if must_wait {
@@ -41,6 +48,12 @@ impl Cluster {
             self.changes.show(out);
             self.lifecycle.announce(out);
         }
+    }
+
+    pub(super) fn end_restore(&mut self, out: &mut Vec<Output>) {
+        self.writing
+            .store(self.replica.meta.roster.end_restore(), out);
+        self.changes.mark_view();
     }
 
     fn begin_writing(&mut self, now: Now, out: &mut Vec<Output>) {
@@ -172,6 +185,7 @@ impl Cluster {
         self.removals.recheck_witnesses();
         self.seal_removals(now, out);
         self.check_older_workers(out);
+        self.check_older_rosters(out);
         self.space.recheck_removals();
         self.remove_vanished(now, out);
 

@@ -38,6 +38,11 @@ pub(in crate::node) fn mint_token(
         return Err(CommandError::new(ErrorKind::Invalid, text));
     }
 
+    if !request.force {
+        let current = replica.roster().check_current(replica.id(), None);
+        current.map_err(CommandError::conflict)?;
+    }
+
     let limit = limit_of(request, replica.rights());
     if limit.is_some() {
         peers.require(Abilities::POLICY, replica)?;

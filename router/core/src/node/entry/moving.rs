@@ -107,6 +107,14 @@ pub fn is_removed(stored: &Stored, me: &NodeId) -> bool {
         && Meta::restore(stored).is_ok_and(|meta| !meta.roster.is_member(me))
 }
 
+/// Whether the cluster has other members, and none of them may invite as this node does.
+pub fn is_last_administrator(stored: &Stored, me: &NodeId) -> bool {
+    Meta::restore(stored).is_ok_and(|Meta { roster, .. }| {
+        let members = roster.members().map(|member| member.id);
+        members.len() > 1 && members.filter(|id| roster.is_administrator(id)).eq([*me])
+    })
+}
+
 /// Fails with the first object or member that makes the cluster more than a container host.
 pub(in crate::node) fn check_movable(
     roster: &Roster,

@@ -10,7 +10,7 @@ use weft_model::objects::Abilities;
 
 /// Some members lack an ability that a command needs.
 #[derive(Debug, thiserror::Error)]
-#[error("{members} runs a version of weft that can't do this; upgrade it first")]
+#[error("{members} runs a version of weft that can't do this; upgrade it first, or remove it")]
 pub(in crate::node) struct Unsupported {
     members: String,
 }

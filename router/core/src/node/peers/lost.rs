@@ -125,8 +125,15 @@ impl Peers {
             .all()
             .any(|secret| secret_of(secret, token.signed()) == *token.secret());
         if !is_genuine {
-            let text = "no member of this cluster made this invitation; make one on a member \
-                with: weft token";
+            // A host that talks to others has their secret.
+            let text = if self.alive().is_empty() {
+                "this invitation has another secret than this host. If it is new, the cluster's \
+                 secret was replaced after this host's backup or removal: restore a later backup, \
+                 or join as a new node after: weft reset"
+            } else {
+                "no member of this cluster made this invitation, or its secret was replaced since; \
+                 make one on a member with: weft token"
+            };
             return Err(CommandError::new(ErrorKind::Invalid, text));
         }
 

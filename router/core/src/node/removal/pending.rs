@@ -5,18 +5,19 @@
 //!
 //! Other members act only on their own observation that a node is down: they approve its removal,
 //! or remove it themselves if the requesting member can't. So a mistake on one host removes only
-//! one running node.
+//! one running node. Dead and stolen nodes don't depend on their help (`exempt.rs`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::exempt::keeps_live_peer;
 use super::majority::{live_voters, sees_majority};
 use crate::node::io::CommandError;
 use crate::node::peers::Peers;
 use crate::node::replica::Replica;
 use crate::roster::{Rights, Roster};
-use weft_model::objects::PendingRemoval;
-use weft_model::waits::Wait;
+use weft_model::objects::{Abilities, PendingRemoval};
+use weft_model::waits::{PendingCause, Wait, WaitingRemoval};
 use weft_model::{NodeId, Now};
 
 /// How long a removal waits for its requester, and then for each other member in turn.
@@ -186,12 +187,12 @@ pub(in crate::node) fn still_pending(
 ) -> CommandError {
     let wait = removal_waits(replica, peers)
         .into_iter()
-        .find(|wait| matches!(wait, Wait::RemovalPending { node, .. } if node.id == *subject));
+        .find(|wait| matches!(wait, Wait::RemovalPending(removal) if removal.node.id == *subject));
     match wait {
         Some(
-            wait @ Wait::RemovalPending {
+            wait @ Wait::RemovalPending(WaitingRemoval {
                 is_stolen: true, ..
-            },
+            }),
         ) => CommandError::conflict(format!(
             "{name} still has access, and the secret is replaced only after its removal: {wait}"
         )),
@@ -235,7 +236,7 @@ pub(in crate::node) fn removal_waits(replica: &Replica, peers: &Peers) -> Vec<Wa
 
     requesters
         .into_iter()
-        .map(|(subject, by)| Wait::RemovalPending {
+        .map(|(subject, by)| WaitingRemoval {
             node: replica.unique_name(&subject),
             by: replica.unique_name(&by),
             is_down: peers.is_down(&subject),
@@ -247,6 +248,26 @@ pub(in crate::node) fn removal_waits(replica: &Replica, peers: &Peers) -> Vec<Wa
             silent: silent.clone(),
             is_signed: is_signed(&subject, roster),
             is_stolen: stolen.contains(&subject),
+            cause: pending_cause(&by, &subject, replica, peers),
         })
+        .map(Wait::RemovalPending)
         .collect()
+}
+
+fn pending_cause(by: &NodeId, subject: &NodeId, replica: &Replica, peers: &Peers) -> PendingCause {
+    let mut older = peers.lacking(Abilities::CONTAINMENT, replica);
+    older.remove(subject);
+    if !peers.understands(by, Abilities::EXEMPT_REMOVALS, replica) {
+        older.insert(*by);
+    }
+
+    if !older.is_empty() {
+        PendingCause::OlderHosts(replica.unique_names(&older))
+    } else if !peers.is_down(subject) {
+        PendingCause::Running
+    } else if keeps_live_peer(by, replica, peers) {
+        PendingCause::NoMajority
+    } else {
+        PendingCause::Alone
+    }
 }

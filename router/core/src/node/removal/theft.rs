@@ -5,6 +5,7 @@ use crate::node::peers::Peers;
 use crate::node::rekeying::members_with_old_secret;
 use crate::node::replica::Replica;
 use crate::node::space::Space;
+use crate::roster::Rights;
 use weft_model::NodeId;
 use weft_model::objects::{Abilities, AfterTheft};
 
@@ -15,6 +16,11 @@ pub(in crate::node) fn after_theft(
     space: &Space,
 ) -> Result<AfterTheft, CommandError> {
     let name = replica.unique_name(subject).to_string();
+    if !replica.rights().has(Rights::PUBLISH) {
+        return Err(CommandError::conflict(format!(
+            "{name} is removed, but this host was invited without the right to replace the secret; run on an administrator with all rights: weft node rm {subject} --stolen"
+        )));
+    }
     if replica
         .catalog
         .pending_rekeys(&replica.id())
