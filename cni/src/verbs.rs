@@ -1,6 +1,7 @@
 //! The CNI commands: ADD, DEL, CHECK, STATUS, GC and VERSION.
 
 use serde_json::{Value, json};
+use weft_model::command;
 use weft_model::control::PODS_REFUSED_FILE;
 use weft_model::objects::{
     AttachRequest, Attached, CheckRequest, DetachRequest, Detached, NetworkRow, POD_LABEL,
@@ -181,7 +182,10 @@ fn status(conf: &NetConf) -> Result<(), CniError> {
 
     let wanted = conf.network.clone().unwrap_or_else(default_network);
     let reason = match networks.iter().find(|row| row.network.name == wanted) {
-        None => format!("there is no network {wanted}; to create it: weft network create {wanted}"),
+        None => format!(
+            "there is no network {wanted}; to create it: {}",
+            command!("weft network create {}", wanted)
+        ),
         // Kubernetes would take all nodes out of service, with their running pods.
         Some(row) if row.network.used >= row.network.size && !conf.kubernetes => format!(
             "all {} addresses of the network {wanted} are in use",

@@ -13,7 +13,6 @@ use clap::Args;
 use serde::Serialize;
 use weft_daemon::background::{Origin, Summary};
 use weft_host::rows::{describe_path, path_text};
-use weft_model::Label;
 use weft_model::carrier::Why;
 use weft_model::control::{PeerRow, Starting, Status};
 use weft_model::objects::{
@@ -22,6 +21,7 @@ use weft_model::objects::{
     is_interpreted, is_plain_label,
 };
 use weft_model::underlay::{Offload, OffloadState};
+use weft_model::{Label, command};
 
 pub(crate) use colour::has_colours;
 pub(crate) use output::line;
@@ -144,7 +144,8 @@ pub(crate) fn status(status: &Status) -> String {
         } = reserved;
         let ports = ports.at(*addr);
         text += &format!(
-            "{label:<14}port {ports} for {holder}; to end that: weft port release {ports}\n"
+            "{label:<14}port {ports} for {holder}; to end that: {}\n",
+            command!("weft port release {}", ports)
         );
     }
     for (index, change) in status.host_changes.iter().enumerate() {

@@ -2,9 +2,14 @@
 
 use std::fs;
 
+use weft_model::command;
+
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Cause {
-    #[error("weft (pid {pid}) is stopped by a signal; to continue it: kill -CONT {pid}")]
+    #[error(
+        "weft (pid {pid}) is stopped by a signal; to continue it: {advice}",
+        advice = command!("kill -CONT {}", .pid)
+    )]
     Stopped { pid: i32 },
     #[error(
         "weft (pid {pid}) has used all {limit} of its file descriptors; to give it more: \

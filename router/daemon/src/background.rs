@@ -22,8 +22,8 @@ use ipnet::Ipv4Net;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use weft_host::config::UpConfig;
-use weft_model::NodeName;
 use weft_model::control::Starting;
+use weft_model::{NodeName, command};
 
 use crate::logfile;
 use crate::starting::Notice;
@@ -291,9 +291,13 @@ pub fn prepare_run_dir(dir: &Path) -> anyhow::Result<()> {
         .with_context(|| format!("can't read the run directory {}", dir.display()))?;
     if meta.uid() != nix::unistd::geteuid().as_raw() || meta.permissions().mode() & 0o022 != 0 {
         bail!(
-            "other users can write to the run directory {}; to make it root's alone: chown root \
-             {0} && chmod 700 {0}",
-            dir.display()
+            "other users can write to the run directory {}; to make it root's alone: {}",
+            dir.display(),
+            command!(
+                "chown root {} && chmod 700 {}",
+                dir.display(),
+                dir.display()
+            )
         );
     }
     Ok(())

@@ -30,7 +30,6 @@ use allowed::Allowed;
 pub use file::FileConfig;
 pub use invitation::{Token, resolve as invitation};
 pub(crate) use merged::kept_flag;
-pub use merged::quoted;
 pub use options::Options;
 use typed::{Advertised, ValueError};
 

@@ -249,6 +249,7 @@ mod tests {
             fault: (!ok).then(|| "no-listener".to_owned()),
             since: None,
             repair: None,
+            repair_by: None,
         }
     }
 

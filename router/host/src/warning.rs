@@ -23,8 +23,8 @@ use weft_model::control::Warning;
 use weft_model::objects::{Abilities, ClosedPorts, Liveness, Member, Rate};
 use weft_model::view::{Blocked, View};
 use weft_model::waits::{Usage, Wait};
-use weft_model::warning::{ClusterWarning, Node, Remedy};
-use weft_model::{EndpointId, Label, NodeId, NodeName, Proto, ServiceName};
+use weft_model::warning::{Class, Classified, ClusterWarning, Node};
+use weft_model::{EndpointId, Label, NodeId, NodeName, Proto, ServiceName, command};
 
 use crate::address_owner::node_name;
 pub(crate) use held_ports::ports_held;
@@ -351,27 +351,6 @@ fn blocked(blocked: &Blocked) -> DaemonWarning {
     }
 }
 
-impl Remedy for DaemonWarning {
-    fn remedy(&self) -> Option<String> {
-        match self {
-            DaemonWarning::AddressesBlocked { name, .. } => {
-                Some(format!("weft node rm {name} --force"))
-            }
-            DaemonWarning::NodeDrained => Some("weft node drain --undo".to_owned()),
-            DaemonWarning::NameShared { .. } => Some("weft up --name NAME".to_owned()),
-            DaemonWarning::AttachmentUnreadable { endpoint } => {
-                Some(format!("weft detach {endpoint}"))
-            }
-            DaemonWarning::Policy(warning) => warning.remedy(),
-            DaemonWarning::Wait(wait) => wait.remedy(),
-            DaemonWarning::StateDeleted { .. } => Some(SAVE_NODE.to_owned()),
-            DaemonWarning::Kernel(problem) => problem.remedy(),
-            DaemonWarning::Cluster(cluster_warning) => cluster_warning.remedy(),
-            _ => None,
-        }
-    }
-}
-
 impl Display for DaemonWarning {
     #[expect(
         clippy::too_many_lines,
@@ -401,12 +380,13 @@ impl Display for DaemonWarning {
             DaemonWarning::NoBackendReady { service, refuses } => write!(
                 f,
                 "no backend of service {service} passes its health check, so {}; for the reasons: \
-                 weft service inspect {service}",
+                 {}",
                 if *refuses {
                     "connections are refused"
                 } else {
                     "all backends get connections"
-                }
+                },
+                command!("weft service inspect {}", service)
             ),
             DaemonWarning::HostDown {
                 node,
@@ -486,16 +466,16 @@ impl Display for DaemonWarning {
                 write!(
                     f,
                     "{name} was removed, but its addresses ({}) can't be reused until a majority \
-                     of the nodes has agreed; if it is \
-                    destroyed: weft node rm {name} --force",
-                    prefixes.join(", ")
+                     of the nodes has agreed; if it is destroyed: {}",
+                    prefixes.join(", "),
+                    command!("weft node rm {} --force", name)
                 )
             }
             DaemonWarning::AttachmentUnreadable { endpoint: id } => write!(
                 f,
                 "the stored data of endpoint {id} can't be read; it stays attached and keeps its \
-                 address. To attach its namespace \
-                again, first run: weft detach {id}"
+                 address. To attach its namespace again, first run: {}",
+                command!("weft detach {}", id)
             ),
             DaemonWarning::FileLost { file, lost } => write!(
                 f,
@@ -578,23 +558,38 @@ fn write_host_down(
     if !details.is_empty() {
         write!(f, " ({})", details.join(", "))?;
     }
-    write!(f, "; if it is permanently gone: weft node rm {node}")
+    write!(
+        f,
+        "; if it is permanently gone: {}",
+        command!("weft node rm {}", node)
+    )
 }
 
-/// Converts an enum tagged by `code`, such as [`weft_model::warning::ClusterWarning`], to the
-/// control API's form. Nested fields are flattened: the field `name` of `by` becomes `by_name`.
-pub fn to_warning(warning: &(impl Serialize + Display + Remedy)) -> Warning {
+/// Converts a warning to the control API's form.
+pub fn to_warning(warning: &(impl Serialize + Display + Classified)) -> Warning {
+    let Class { severity, subject } = warning.class();
+    Warning {
+        severity: Some(severity),
+        subject,
+        remedy: warning.remedy().map(|command| command.to_string()),
+        ..unclassified(warning)
+    }
+}
+
+/// Returns code, text and fields of an enum that is tagged by `code`, such as an event. Nested
+/// fields are flattened: the field `name` of `by` becomes `by_name`.
+pub fn unclassified(warning: &(impl Serialize + Display)) -> Warning {
     let value = serde_json::to_value(warning).expect("plain data with named fields");
     let mut fields = BTreeMap::new();
     flatten("", &value, &mut fields);
 
     let code = fields.remove("code").expect("the enum is tagged by it");
     Warning {
-        severity: Some(class::severity(&code)),
-        subject: class::subject(&fields),
+        severity: None,
+        subject: None,
         code,
         text: warning.to_string(),
-        remedy: warning.remedy(),
+        remedy: None,
         fields,
     }
 }

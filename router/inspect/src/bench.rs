@@ -34,7 +34,7 @@ use weft_model::diagnostics::bench::{
 };
 use weft_model::objects::{Abilities, Liveness};
 use weft_model::view::View;
-use weft_model::{ErrorKind, NodeId, refers_to_node};
+use weft_model::{ErrorKind, NodeId, command, refers_to_node};
 
 pub use far_end::Refusal;
 use measure::{Plan, measure};
@@ -204,7 +204,10 @@ impl Bencher {
         })?;
 
         if row.liveness == Liveness::Down || row.carrier == "-" {
-            let text = format!("{name} is unreachable; for the reasons: weft path {name}");
+            let text = format!(
+                "{name} is unreachable; for the reasons: {}",
+                command!("weft path {}", name)
+            );
             return Err(unavailable(text));
         }
         let member = view.members.iter().find(|m| m.id.short() == row.node);

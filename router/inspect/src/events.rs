@@ -26,7 +26,7 @@ use weft_host::members::{MAX_ELEMENT, clean, portion};
 use weft_host::packets::Packets;
 use weft_host::reconcile::thread::Kernel;
 use weft_host::rows;
-use weft_host::warning::to_warning;
+use weft_host::warning::unclassified;
 use weft_model::NodeId;
 use weft_model::control::Warning;
 use weft_model::diagnostics::Question;
@@ -90,7 +90,7 @@ impl EventLog {
     /// Records an event.
     pub fn report(&self, kind: &EventKind) {
         if let Some(view) = self.core.view() {
-            self.record(&view, to_warning(kind));
+            self.record(&view, unclassified(kind));
         }
     }
 
@@ -244,14 +244,14 @@ pub async fn watch<F: Future<Output = Option<Vec<Warning>>>>(
             if let Some(last) = &last_view {
                 happened.extend(policy::changes(last, &view));
             }
-            for warning in happened.iter().map(to_warning).chain(warned) {
+            for warning in happened.iter().map(unclassified).chain(warned) {
                 event_log.record(&view, warning);
             }
             last_view = Some(view.clone());
             before = Some(now);
 
             if let Some(kind) = refused.check(&view, &status.recorded.rows) {
-                event_log.record(&view, to_warning(&kind));
+                event_log.record(&view, unclassified(&kind));
             }
         }
 

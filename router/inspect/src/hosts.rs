@@ -12,6 +12,7 @@ use weft_host::members::{MAX_CONCURRENT, clean, plain};
 use weft_model::control::{Severity, Status, Warning};
 use weft_model::diagnostics::{MAX_DIAGNOSTICS, Question, StatusPart};
 use weft_model::objects::{Abilities, Liveness};
+use weft_model::shell::is_harmless;
 use weft_model::view::View;
 use weft_model::{Label, NodeId};
 
@@ -162,7 +163,7 @@ async fn ask<F: Future<Output = Option<StatusPart>>>(
 fn cleaned(mut warning: Warning) -> Warning {
     clean(&mut warning.code);
     clean(&mut warning.text);
-    warning.remedy = warning.remedy.map(plain);
+    warning.remedy = warning.remedy.filter(|command| is_harmless(command));
     warning
 }
 
@@ -207,6 +208,29 @@ mod tests {
         let golden = include_str!("../../../tests/vectors/0.6.0/host-status.json").trim();
         let read: (Question, StatusPart) = serde_json::from_str(golden).unwrap();
         assert_eq!(serde_json::to_string(&read).unwrap(), golden);
+    }
+
+    #[test]
+    fn another_host_s_remedy_stays_only_if_it_is_harmless() {
+        let honest = to_warning(&DaemonWarning::NodeDrained);
+        assert_eq!(cleaned(honest.clone()), honest);
+
+        for lie in [
+            "echo MARK",
+            "weft restart; echo MARK",
+            "weft node rm h1",
+            "weft reset",
+        ] {
+            let remedy = Some(lie.to_owned());
+            assert_eq!(
+                cleaned(Warning {
+                    remedy,
+                    ..honest.clone()
+                })
+                .remedy,
+                None
+            );
+        }
     }
 
     fn hosts(count: u8) -> Vec<(NodeId, HostStatus)> {

@@ -54,6 +54,7 @@ use weft_model::diagnostics::{
 use weft_model::explain::Facts;
 use weft_model::objects::{Abilities, Domain, Liveness, Published};
 use weft_model::reach::Traffic;
+use weft_model::shell::is_harmless;
 use weft_model::view::View;
 use weft_model::warning::ClusterWarning;
 use weft_model::{ErrorKind, Proto};
@@ -331,7 +332,9 @@ async fn run(tracer: Tracer, view: Arc<View>, query: Query) -> Observations {
     } else if view.understands(&node, Abilities::DIAGNOSTICS) {
         let question = Asked::CheckPath(check);
         let answer = tracer.core.ask_with_retry(node, &question).await;
-        answer.map(plain).map_err(|error| error.to_string())
+        answer
+            .map(|seen| checked(seen, &host))
+            .map_err(|error| error.to_string())
     } else {
         let step = match &check.part {
             PathRole::Begins { .. } => {
@@ -361,13 +364,16 @@ fn silent(host: String, why: String) -> Step {
 }
 
 /// Removes control characters from another host's text, which could manipulate a terminal.
-fn plain(mut seen: Observations) -> Observations {
+/// Notes the author of its advice.
+fn checked(mut seen: Observations, host: &str) -> Observations {
     for step in &mut seen.steps {
         clean(&mut step.step);
         clean(&mut step.place);
         clean(&mut step.text);
         step.fault.iter_mut().for_each(clean);
         step.repair.iter_mut().for_each(clean);
+        let unchecked = step.repair.as_deref().filter(|text| !is_harmless(text));
+        step.repair_by = unchecked.map(|_| host.to_owned());
     }
     seen
 }

@@ -4,11 +4,11 @@ use std::fmt;
 
 use ipnet::Ipv4Net;
 use serde::Serialize;
-use weft_model::NetworkName;
 use weft_model::in_use::{InUse, overlap, widest};
 use weft_model::objects::default_network;
+use weft_model::shell::ShellCommand;
 use weft_model::view::View;
-use weft_model::warning::Remedy;
+use weft_model::{NetworkName, command};
 
 /// Maximum number of overlaps to report. A host with more has them for one common reason.
 const MAX_REPORTED: usize = 8;
@@ -48,12 +48,12 @@ pub fn address_overlaps(view: &View, in_use: &[InUse]) -> Vec<AddressOverlap> {
     overlaps.take(MAX_REPORTED).collect()
 }
 
-impl Remedy for AddressOverlap {
+impl AddressOverlap {
     /// The network `default` and the virtual IPs can't be moved.
-    fn remedy(&self) -> Option<String> {
+    pub(crate) fn remedy(&self) -> Option<ShellCommand> {
         let name = self.network.as_ref()?;
         (*name != default_network())
-            .then(|| format!("weft network rm {name} && weft network create {name}"))
+            .then(|| command!("weft network rm {} && weft network create {}", name, name))
     }
 }
 

@@ -5,7 +5,9 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use weft_model::command;
 use weft_model::layout::mac_text;
+use weft_model::shell::ShellCommand;
 
 use crate::diff::Op;
 use crate::state::{MAIN_TABLE, ROUTE_PROTOCOL, RuleAction, Selector, Via};
@@ -16,7 +18,7 @@ pub struct Defect {
     pub what: DefectKind,
     pub is_ipv6: bool,
     /// Command that restores the configuration, to be run in the container's namespace.
-    pub repair: String,
+    pub repair: ShellCommand,
 }
 
 /// Kind of a [`Defect`].
@@ -47,7 +49,7 @@ impl Defect {
         Self {
             what: DefectKind::Link,
             is_ipv6: false,
-            repair: format!("ip link set {device} up"),
+            repair: command!("ip link set {} up", device),
         }
     }
 
@@ -57,8 +59,7 @@ impl Defect {
         let (what, is_ipv6, repair) = match op {
             Op::SetNeighbour(device, ip, mac) => {
                 let mac = mac_text(*mac);
-                let repair =
-                    format!("ip neigh replace {ip} lladdr {mac} dev {device} nud permanent");
+                let repair = format!("neigh replace {ip} lladdr {mac} dev {device} nud permanent");
                 (DefectKind::Neighbour, ip.is_ipv6(), repair)
             }
             Op::SetRoute(key, route) => {
@@ -68,7 +69,7 @@ impl Defect {
                     _ => return None,
                 };
 
-                let mut repair = format!("ip route replace {} {via}", key.to);
+                let mut repair = format!("route replace {} {via}", key.to);
                 if key.metric != 0 {
                     repair += &format!(" metric {}", key.metric);
                 }
@@ -87,17 +88,16 @@ impl Defect {
                 };
 
                 let priority = rule.priority;
-                let repair = format!("ip rule add from {from} lookup {table} priority {priority}");
+                let repair = format!("rule add from {from} lookup {table} priority {priority}");
                 (DefectKind::Rule, from.addr().is_ipv6(), repair)
             }
             _ => return None,
         };
 
-        let repair = if is_ipv6 {
-            repair.replacen("ip ", "ip -6 ", 1)
-        } else {
-            repair
-        };
+        // The kernel allows no space in the name of a device.
+        let repair = command!("ip")
+            .args(is_ipv6.then_some("-6"))
+            .args(repair.split(' '));
         Some(Self {
             what,
             is_ipv6,
@@ -127,7 +127,10 @@ mod tests {
             mtu: None,
             source: None,
         };
-        Defect::of(&Op::SetRoute(key, route)).unwrap().repair
+        Defect::of(&Op::SetRoute(key, route))
+            .unwrap()
+            .repair
+            .to_string()
     }
 
     #[test]
@@ -145,7 +148,7 @@ mod tests {
         let neighbour = Op::SetNeighbour("eth0".into(), "169.254.1.1".parse().unwrap(), [2; 6]);
         let neighbour = Defect::of(&neighbour).unwrap();
         assert_eq!(
-            neighbour.repair,
+            neighbour.repair.to_string(),
             "ip neigh replace 169.254.1.1 lladdr 02:02:02:02:02:02 dev eth0 nud permanent"
         );
         assert!(neighbour.concerns([10, 32, 0, 1].into()));

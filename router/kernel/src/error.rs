@@ -2,7 +2,7 @@
 
 use std::io;
 
-use weft_model::EndpointId;
+use weft_model::{EndpointId, command};
 
 /// An operation that failed. Unless a variant says otherwise, nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -25,8 +25,8 @@ pub enum KernelError {
     /// Another program owns an interface named `weft0`.
     #[error(
         "an interface named {0} exists, but it belongs to another program or another weft \
-         instance on this host; to free the name, run `weft down` for that instance, or: ip link \
-         del {0}"
+         instance on this host; to free the name, run `weft down` for that instance, or: {advice}",
+        advice = command!("ip link del {}", .0)
     )]
     HostVethTaken(&'static str),
     /// Another device or program uses the network identifier or port of the `vxlan` carrier.

@@ -6,15 +6,15 @@ use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
 use serde::Serialize;
-use weft_model::Proto;
+use weft_model::control::SubjectKind;
 use weft_model::layout::HOST_VETH;
 use weft_model::objects::Span;
-use weft_model::warning::Remedy;
+use weft_model::shell::ShellCommand;
+use weft_model::warning::{Class, Classified};
+use weft_model::{Proto, command};
 
 use crate::address_overlap::AddressOverlap;
 use crate::error::KernelError;
-
-pub(crate) const RESPECT_FIREWALL: &str = "weft up --respect-firewall";
 
 /// A problem shown by `weft status` and `weft doctor`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -210,7 +210,7 @@ impl fmt::Display for Refused {
 /// The command that allows some traffic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Advice {
-    pub allow: String,
+    pub allow: ShellCommand,
     /// Whether the rule survives a reboot.
     pub(crate) is_saved: bool,
     /// The network in the command that stands for the clients.
@@ -219,7 +219,7 @@ pub struct Advice {
 }
 
 impl Advice {
-    pub(crate) fn unsaved(allow: String) -> Self {
+    pub(crate) fn unsaved(allow: ShellCommand) -> Self {
         Self {
             allow,
             is_saved: false,
@@ -227,7 +227,7 @@ impl Advice {
         }
     }
 
-    pub(crate) fn saved(allow: String) -> Self {
+    pub(crate) fn saved(allow: ShellCommand) -> Self {
         Self {
             is_saved: true,
             ..Self::unsaved(allow)
@@ -245,8 +245,42 @@ impl fmt::Display for Advice {
     }
 }
 
-impl Remedy for KernelWarning {
-    fn remedy(&self) -> Option<String> {
+impl Classified for KernelWarning {
+    fn class(&self) -> Class {
+        match self {
+            Self::PortDropped { port, .. } | Self::TunnelDropped { port, .. } => {
+                Class::ERROR.about(SubjectKind::Port, port)
+            }
+            Self::ForwardsDropped {
+                rule: Some(rule), ..
+            } => Class::ERROR.about(SubjectKind::Rule, rule),
+            Self::ForwardsDropped { rule: None, .. }
+            | Self::LanDropped { .. }
+            | Self::OutputDropped { .. } => Class::ERROR,
+            Self::TooManyConnections { container, .. }
+            | Self::ContainerUnlimited { container, .. } => {
+                Class::WARNING.about(SubjectKind::Container, container)
+            }
+            Self::HostPortDropped { port, .. }
+            | Self::PublishedPortDropped { port, .. }
+            | Self::ForwardRuleSkipped { port, .. } => {
+                Class::WARNING.about(SubjectKind::Port, port)
+            }
+            Self::PlainVxlanUnused { .. } | Self::FirewalldActive | Self::LegacyIptables { .. } => {
+                Class::WARNING
+            }
+            Self::InputRuleSkipped { .. }
+            | Self::Ipv6ClientsRelayed { .. }
+            | Self::BridgeRuleSkipped { .. } => Class::NOTE,
+            Self::KernelRefuses(_) => Class::ERROR,
+            Self::NetworkHidden(overlap) => match &overlap.network {
+                Some(network) => Class::WARNING.about(SubjectKind::Network, network),
+                None => Class::WARNING,
+            },
+        }
+    }
+
+    fn remedy(&self) -> Option<ShellCommand> {
         match self {
             KernelWarning::FirewalldActive => Some(trusting()),
             KernelWarning::NetworkHidden(clash) => clash.remedy(),
@@ -258,15 +292,19 @@ impl Remedy for KernelWarning {
     }
 }
 
-pub(crate) fn trusting() -> String {
-    format!(
-        "firewall-cmd --permanent --zone=trusted --add-interface={HOST_VETH} && firewall-cmd \
-         --reload"
+pub(crate) fn trusting() -> ShellCommand {
+    command!(
+        "firewall-cmd --permanent --zone=trusted --add-interface={}",
+        HOST_VETH
     )
+    .and(command!("firewall-cmd --reload"))
 }
 
-fn deleting(chain: &str, handle: u64) -> String {
-    format!("nft delete rule {chain} handle {handle}")
+fn deleting(chain: &str, handle: u64) -> ShellCommand {
+    command!("nft delete rule")
+        .args(chain.split(' '))
+        .arg("handle")
+        .arg(handle)
 }
 
 impl fmt::Display for KernelWarning {

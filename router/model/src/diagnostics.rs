@@ -50,6 +50,9 @@ pub struct Why {
     pub since: Option<u64>,
     /// How to fix it: a command, or an instruction if no command can.
     pub repair: Option<String>,
+    /// The other host that wrote `repair`, unless this host has checked the command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repair_by: Option<String>,
     /// Round-trip time in milliseconds.
     pub rtt_ms: Option<f64>,
     /// Summary in one sentence.
@@ -78,6 +81,9 @@ pub struct Step {
     /// How to fix it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repair: Option<String>,
+    /// The other host that wrote `repair`, unless this host has checked the command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repair_by: Option<String>,
     /// Subject of the warning that the step reports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<Subject>,

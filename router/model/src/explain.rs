@@ -91,9 +91,9 @@ impl<'a> Attempt<'a> {
                 at: name.clone().into(),
                 ..rule.to
             };
-            command += &format!(" && {}", Rule { to, ..rule }.command("allow"));
+            command = command.and(Rule { to, ..rule }.command("allow"));
         }
-        Some(command)
+        Some(command.to_string())
     }
 }
 
@@ -340,7 +340,7 @@ fn refused(
     } else if view.is_member_address(attempt.to) || is_overlay_address {
         attempt.repair(view, from)
     } else {
-        Some(rule.command("allow"))
+        Some(rule.command("allow").to_string())
     };
 
     let port = match attempt.traffic {

@@ -12,7 +12,7 @@ use crate::objects::{
     read_declared_ports,
 };
 use crate::view::View;
-use crate::{Label, NameError, ServiceName};
+use crate::{Label, NameError, ServiceName, command};
 
 /// Additional names for a container of Docker's network driver, separated by commas.
 pub const ALIAS_LABEL: &str = "weft.alias";
@@ -62,7 +62,8 @@ enum NoEffect {
     #[error("a container can have at most 16 names")]
     TooManyNames,
     #[error(
-        "the service {0} was created by hand; to let containers declare it: weft service rm {0}"
+        "the service {0} was created by hand; to let containers declare it: {advice}",
+        advice = command!("weft service rm {}", .0)
     )]
     ManualService(ServiceName),
     #[error("the service has no port; name one in the label weft.ports")]

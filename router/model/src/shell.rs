@@ -111,8 +111,20 @@ impl Serialize for ShellCommand {
     }
 }
 
+/// Whether a command that another host advises can be offered. Correct quotes are not enough: a
+/// compromised worker could advise the removal of a host or of a rule.
+pub fn is_harmless(command: &str) -> bool {
+    [
+        "weft restart",
+        "weft node drain --undo",
+        "weft up --name NAME",
+        "weft network create NAME --size /16",
+    ]
+    .contains(&command)
+}
+
 /// Whether a shell takes the text as one word, unchanged.
-pub fn is_plain(text: &str) -> bool {
+fn is_plain(text: &str) -> bool {
     let is_safe = |c: char| c.is_ascii_alphanumeric() || "-_./:,=@%+".contains(c);
     // zsh expands a leading `=`.
     !text.is_empty() && !text.starts_with('=') && text.chars().all(is_safe)

@@ -7,8 +7,10 @@ use std::fmt;
 
 use serde::{Serialize, Serializer};
 
-use crate::NetworkName;
-use crate::warning::{Node, Remedy};
+use crate::control::SubjectKind;
+use crate::shell::ShellCommand;
+use crate::warning::{Class, Classified, Node};
+use crate::{NetworkName, command};
 pub use removal::{PendingCause, WaitingRemoval};
 
 /// Number of hosts that a message names.
@@ -60,13 +62,7 @@ impl Wait {
     }
 
     fn removals(&self) -> String {
-        let flag = match self {
-            Wait::VotersMissing { .. } => " --force",
-            _ => "",
-        };
-        let hosts = self.hosts_to_remove().iter().take(MAX_NAMED);
-        let commands = hosts.map(|node| format!("weft node rm {node}{flag}"));
-        commands.collect::<Vec<_>>().join("; ")
+        self.remedy().map(|all| all.to_string()).unwrap_or_default()
     }
 }
 
@@ -135,9 +131,25 @@ impl fmt::Display for Wait {
     }
 }
 
-impl Remedy for Wait {
-    fn remedy(&self) -> Option<String> {
-        Some(self.removals()).filter(|commands| !commands.is_empty())
+impl Classified for Wait {
+    fn class(&self) -> Class {
+        match self {
+            Self::AddressesMissing { network, .. } => {
+                Class::ERROR.about(SubjectKind::Network, network)
+            }
+            Self::RestoreUnconfirmed => Class::ERROR,
+            Self::VotersMissing { .. } | Self::CleanupWaits { .. } => Class::WARNING,
+            Self::RemovalPending(removal) => Class::WARNING.about(SubjectKind::Node, &removal.node),
+            Self::LimitNear(_) => Class::WARNING,
+        }
+    }
+
+    fn remedy(&self) -> Option<ShellCommand> {
+        let flag = matches!(self, Wait::VotersMissing { .. }).then_some("--force");
+        let hosts = self.hosts_to_remove().iter().take(MAX_NAMED);
+        hosts
+            .map(|node| command!("weft node rm {}", node).args(flag))
+            .reduce(ShellCommand::then)
     }
 }
 

@@ -1,6 +1,8 @@
 //! Warnings: conditions that an administrator must know of, such as a node that runs twice.
 //! Programs get a stable code and the affected objects. The text is made where it is shown.
 
+mod class;
+
 use std::fmt;
 use std::net::Ipv4Addr;
 
@@ -8,18 +10,14 @@ use ipnet::Ipv4Net;
 use serde::ser::SerializeStruct;
 use serde::{Serialize, Serializer};
 
-use crate::control::PeerRow;
+use crate::control::{PeerRow, SubjectKind};
 use crate::objects::{BoundName, NetworkView, Object, WriteError};
-use crate::{EndpointId, EndpointName, Label, NetworkName, NodeId, NodeName, ServiceName};
+use crate::shell::ShellCommand;
+use crate::{EndpointId, EndpointName, Label, NetworkName, NodeId, NodeName, ServiceName, command};
+pub use class::{Class, Classified};
 
 /// Loss in percent that is reported: three of the 32 requests of a measurement.
 const NOTABLE_LOSS: u8 = 9;
-
-/// A way to fix a problem.
-pub trait Remedy {
-    /// The command that fixes it, if there is one.
-    fn remedy(&self) -> Option<String>;
-}
 
 /// A warning about the cluster. Its code is the variant's name in kebab case, which never changes
 /// and is never reused.
@@ -234,16 +232,58 @@ impl ClusterWarning {
     }
 }
 
-impl Remedy for ClusterWarning {
-    fn remedy(&self) -> Option<String> {
+impl Classified for ClusterWarning {
+    fn class(&self) -> Class {
         match self {
-            ClusterWarning::Removed { .. }
-            | ClusterWarning::LetInByRemoved { .. }
-            | ClusterWarning::LeftOut => Some("weft reset".to_owned()),
-            ClusterWarning::NetworkNearlyFull { .. } => {
-                Some("weft network create NAME --size /16".to_owned())
+            Self::NetworkGone { endpoint, .. } => {
+                Class::ERROR.about(SubjectKind::Container, endpoint)
             }
-            ClusterWarning::NetworkGone { endpoint, .. } => Some(format!("weft detach {endpoint}")),
+            Self::CloneOfThisNode { node }
+            | Self::CloneWrites { node }
+            | Self::KeyMismatch { node }
+            | Self::MembersDiffer { node }
+            | Self::ObjectsLost { node, .. }
+            | Self::PeerDeaf { node } => Class::ERROR.about(SubjectKind::Node, node),
+            Self::RosterForked { .. }
+            | Self::RosterOtherKeys { .. }
+            | Self::Removed { .. }
+            | Self::LetInByRemoved { .. }
+            | Self::LeftOut => Class::ERROR,
+            Self::AddressTaken { endpoint, .. } => {
+                Class::WARNING.about(SubjectKind::Container, endpoint)
+            }
+            Self::NetworkNearlyFull { network, .. } => {
+                Class::WARNING.about(SubjectKind::Network, network)
+            }
+            Self::PacketLoss { node, .. } => Class::WARNING.about(SubjectKind::Node, node),
+            Self::CloneSuspected { node }
+            | Self::GrantsUnconfirmed { node }
+            | Self::OwnersDiffer { node }
+            | Self::ClockWrong { node, .. }
+            | Self::ClocksDiffer { node, .. } => Class::WARNING.about(SubjectKind::Node, node),
+            Self::ServicesParted { service, .. } | Self::ImpossibleVip { service, .. } => {
+                Class::WARNING.about(SubjectKind::Service, service)
+            }
+            Self::SecretReplaced
+            | Self::TooManyPeers
+            | Self::RecordsNotRewritten { .. }
+            | Self::Overloaded => Class::WARNING,
+            Self::CreatedTwice { object, .. } => match object {
+                Named::Service(name) => Class::WARNING.about(SubjectKind::Service, name),
+                Named::Name(name) => Class::WARNING.about(SubjectKind::Name, name),
+                Named::Network(name) => Class::WARNING.about(SubjectKind::Network, name),
+                Named::Rule(rule) => Class::WARNING.about(SubjectKind::Rule, rule),
+            },
+        }
+    }
+
+    fn remedy(&self) -> Option<ShellCommand> {
+        match self {
+            Self::Removed { .. } | Self::LetInByRemoved { .. } | Self::LeftOut => {
+                Some(command!("weft reset"))
+            }
+            Self::NetworkNearlyFull { .. } => Some(command!("weft network create NAME --size /16")),
+            Self::NetworkGone { endpoint, .. } => Some(command!("weft detach {}", endpoint)),
             _ => None,
         }
     }
@@ -322,7 +362,8 @@ impl fmt::Display for ClusterWarning {
             ClusterWarning::PacketLoss { node, percent } => write!(
                 f,
                 "packet loss: {percent} % of the echo requests to {node} got no reply; check the \
-                 network between the hosts: weft path {node}"
+                 network between the hosts: {}",
+                command!("weft path {}", node)
             ),
             ClusterWarning::TooManyPeers => {
                 write!(f, "this host can't have more than 4,094 peers")

@@ -16,7 +16,7 @@ use weft_model::objects::{
     ExternalRequest, MulticastSpec, NameRow, NameSpec, NetworkRow, NetworkSpec, NodeRow,
     ServiceRow, ServiceSpec, Which, default_network,
 };
-use weft_model::{EndpointId, Label, ServiceName, refers_to_node};
+use weft_model::{EndpointId, Label, ServiceName, command, refers_to_node};
 
 use super::cluster_args::Switch;
 use super::environment::{Environment, need_root};
@@ -316,9 +316,8 @@ fn attached_before(
     if !is_same {
         bail!(
             "it is already in network {network} with other names, labels, ports or address; to \
-             change them, first run: weft detach {}; to attach a second interface, add: --ifname \
-             {}",
-            existing.id,
+             change them, first run: {}; to attach a second interface, add: --ifname {}",
+            command!("weft detach {}", existing.id),
             wanted.ifname
         );
     }
@@ -339,13 +338,16 @@ fn own_endpoint(name: &Label, client: &Client) -> anyhow::Result<EndpointId> {
     match (&own[..], others.first()) {
         ([one], _) => Ok(one.id),
         ([], Some(other)) if other.device.is_some() => bail!(
-            "{name} is not attached on this host; run on {}: weft detach {name}; if the device is \
-             lost, run here: weft detach --revoke {name}",
-            other.node
+            "{name} is not attached on this host; run on {}: {}; if the device is lost, run here: \
+             {}",
+            other.node,
+            command!("weft detach {}", name),
+            command!("weft detach --revoke {}", name)
         ),
         ([], Some(other)) => bail!(
-            "{name} is not attached on this host; run on {}: weft detach {name}",
-            other.node
+            "{name} is not attached on this host; run on {}: {}",
+            other.node,
+            command!("weft detach {}", name)
         ),
         ([], None) => bail!("no endpoint has the name or id {name}; see: weft ps"),
         (several, _) => bail!(

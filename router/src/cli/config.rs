@@ -15,6 +15,7 @@ use weft_daemon::service::{self, FlagsFile};
 use weft_host::config::settings::{self, Key, Setting, Source};
 use weft_host::config::{DEFAULT_FILE, FileConfig, Options, UpConfig, edit, kernel_hostname};
 use weft_host::system::{saved_text, whole_file};
+use weft_model::command;
 use weft_model::control::Status;
 
 use super::environment::{Environment, need_root};
@@ -159,7 +160,10 @@ pub(super) fn run(args: &ConfigArgs, environment: &Environment) -> Result<()> {
 fn assignment<'a>(key: &'a str, values: &[String]) -> Result<(&'a str, String)> {
     match key.split_once('=') {
         Some((name, first)) => Ok((name, [&[first.to_owned()], values].concat().join(","))),
-        None if values.is_empty() => bail!("the value is missing: weft config set {key} VALUE"),
+        None if values.is_empty() => bail!(
+            "the value is missing: {}",
+            command!("weft config set {} VALUE", key)
+        ),
         None => Ok((key, values.join(","))),
     }
 }
@@ -199,9 +203,9 @@ impl Target {
             && named != target.path()
         {
             bail!(
-                "the daemon reads {}; to use the other file: weft up --config {}",
+                "the daemon reads {}; to use the other file: {}",
                 target.path().display(),
-                named.display()
+                command!("weft up --config {}", named.display())
             );
         }
         Ok(target)

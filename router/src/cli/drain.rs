@@ -8,8 +8,8 @@ use anyhow::{Context, bail};
 use clap::Args;
 use weft_host::config::typed::{self, TimeError};
 use weft_host::engine;
-use weft_model::ServiceName;
 use weft_model::objects::{DrainRequest, Drained, DrainedRow, Engine, ToDrain};
+use weft_model::{ServiceName, command};
 
 use super::JsonFlag;
 use crate::client::Client;
@@ -122,10 +122,8 @@ pub(super) fn node(args: NodeDrainArgs, client: &Client) -> anyhow::Result<()> {
     drain_and_show(client, what, args.undo, &args.common)?;
 
     if !args.undo {
-        let node = args.node.map(|node| format!(" {node}")).unwrap_or_default();
-        eprintln!(
-            "weft: note: the drain lasts through reboots; to end it: weft node drain{node} --undo"
-        );
+        let undo = command!("weft node drain").args(args.node).arg("--undo");
+        eprintln!("weft: note: the drain lasts through reboots; to end it: {undo}");
     }
     Ok(())
 }

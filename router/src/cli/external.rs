@@ -17,7 +17,7 @@ use weft_model::objects::{
     PublicKey, RevokeRequest, Revoked, Which,
 };
 use weft_model::public::is_public;
-use weft_model::{Label, Secret};
+use weft_model::{Label, Secret, command};
 
 use crate::client::Client;
 use crate::show;
@@ -191,7 +191,12 @@ pub(super) fn attach(
         let which = Which::Id(id);
         client
             .post::<Detached>("/v1/detach", &DetachRequest { which })
-            .with_context(|| format!("the device's private key is lost; run: weft detach {id}"))?;
+            .with_context(|| {
+                format!(
+                    "the device's private key is lost; run: {}",
+                    command!("weft detach {}", id)
+                )
+            })?;
         anyhow::bail!("the device is not attached, because its private key could not be saved");
     }
 
@@ -349,7 +354,7 @@ fn summary(target: &External, attached: &ExternalAttached) -> String {
         let ranges = ranges
             .iter()
             .filter(|range| range.addr().is_ipv4() == via.is_ipv4());
-        ranges.map(move |range| format!("  ip route add {range} via {via}\n"))
+        ranges.map(move |range| format!("  {}\n", command!("ip route add {} via {}", range, via)))
     });
     format!(
         "{head}\non the LAN's router, route the cluster's range to this host:\n{}{dhcp}\

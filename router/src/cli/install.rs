@@ -14,6 +14,7 @@ use weft_daemon::service::{self, openrc, systemd};
 use weft_host::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR};
 use weft_host::docker;
 use weft_host::system::whole_file;
+use weft_model::command;
 
 use crate::cli::{Cli, help};
 use crate::remote::previous_program;
@@ -245,7 +246,8 @@ pub(super) fn forget_networks() -> anyhow::Result<()> {
         // The next daemon restores the interface, until it finds that Docker has dropped it.
         eprintln!(
             "weft: note: disconnected {container}; if you install weft again, wait half a minute \
-             after its start, and run: docker network connect {network} {container}"
+             after its start, and run: {}",
+            command!("docker network connect {} {}", network, container)
         );
     })
 }
@@ -314,9 +316,9 @@ fn note_search_path(prefix: &Path) {
     let searched = String::from_utf8_lossy(&output.stdout);
     if !std::env::split_paths(searched.trim()).any(|path| path == directory) {
         eprintln!(
-            "weft: note: sudo does not search {}; add it to secure_path with visudo, or run: sudo {}",
+            "weft: note: sudo does not search {}; add it to secure_path with visudo, or run: {}",
             directory.display(),
-            installed(prefix)
+            command!("sudo {}", installed(prefix))
         );
     }
 }

@@ -15,7 +15,7 @@ use weft_inspect::hosts::{HostState, HostStatus};
 use weft_model::control::{FindRequest, Status, Warning};
 use weft_model::objects::{EndpointKind, EndpointRow, NodeRow};
 use weft_model::ports::rows::PortList;
-use weft_model::{ErrorKind, Proto};
+use weft_model::{ErrorKind, Proto, command};
 
 use super::environment::{Environment, need_root};
 use super::{DownArgs, RestartArgs, UpArgs, hidden_token, next_start, option_notes};
@@ -546,8 +546,8 @@ fn wait_for_end(pid: u32) -> anyhow::Result<()> {
     while is_alive(pid) {
         if begun.elapsed() > EXIT_TIMEOUT {
             bail!(
-                "the daemon (pid {pid}) removed everything but does not exit; end it with: kill \
-                 {pid}"
+                "the daemon (pid {pid}) removed everything but does not exit; end it with: {}",
+                command!("kill {}", pid)
             );
         }
         std::thread::sleep(Duration::from_millis(10));
@@ -628,9 +628,9 @@ fn leave_cluster(client: &Client) -> anyhow::Result<()> {
     };
     if let Some(reason) = reason_to_stay(client, &status) {
         eprintln!(
-            "weft: note: {reason}, so it remains a member of the cluster. Unless a copy of it runs \
-             elsewhere, run on another host: weft node rm {}",
-            status.node
+            "weft: note: {reason}, so it remains a member of the cluster. Unless a copy of it \
+             runs elsewhere, run on another host: {}",
+            command!("weft node rm {}", status.node)
         );
         return Ok(());
     }

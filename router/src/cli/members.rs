@@ -1,5 +1,6 @@
 //! Commands that invite and remove hosts, and replace the cluster's secret.
 
+use weft_model::command;
 use weft_model::control::{Status, TokenReply, TokenRequest};
 use weft_model::objects::{AfterTheft, Liveness, NodeRow, Rekeying, RemoveRequest, Removed};
 use weft_model::refers_to_node;
@@ -79,8 +80,9 @@ pub(super) fn remove_node(args: &NodeRmArgs, client: &Client) -> anyhow::Result<
     if !args.cancel && !args.stolen {
         eprintln!(
             "note: this does not replace the cluster's secret; if {} is in the wrong hands, run \
-             once: weft node rm {} --stolen",
-            removed.name, removed.node
+             once: {}",
+            removed.name,
+            command!("weft node rm {} --stolen", removed.node)
         );
     }
     Ok(())
@@ -179,15 +181,17 @@ fn theft_report(removed: &Removed, left: &AfterTheft) -> String {
     }
     if !left.older.is_empty() {
         steps.push(format!(
-            "these hosts run a weft before 0.6.0, so the stolen key can undo its removal: {}\n\
-             upgrade or remove them, and run: weft node rm {node} --stolen",
-            left.older.join(", ")
+            "these hosts run a weft before 0.6.0, so the stolen key can undo its removal: \
+             {}\nupgrade or remove them, and run: {}",
+            left.older.join(", "),
+            command!("weft node rm {} --stolen", node)
         ));
     } else if !left.sealed {
         steps.push(format!(
-            "this host could not seal the removal, so a member could pass on the thief's records\n\
-             unless {name} has thousands of objects, run again, here or on \
-             another host: weft node rm {node} --stolen"
+            "this host could not seal the removal, so a member could pass on the thief's \
+             records\nunless {name} has thousands of objects, run again, here or on another host: \
+             {}",
+            command!("weft node rm {} --stolen", node)
         ));
     }
     if left.kubernetes {

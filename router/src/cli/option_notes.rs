@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use weft_host::config::settings::{self, Key, Setting, Source};
-use weft_host::config::{FileConfig, Options, kernel_hostname, quoted};
+use weft_host::config::{FileConfig, Options, kernel_hostname};
+use weft_model::command;
 
 use crate::client::Client;
 
@@ -77,7 +78,9 @@ pub(super) fn overridden(all: &[Setting], in_file: &BTreeMap<String, Value>) {
 
         let source = source_text(setting);
         let advice = match setting.source {
-            Source::Flag => format!("weft config set {key} {}", quoted(&settings::text(value))),
+            Source::Flag => {
+                command!("weft config set {} {}", key, settings::text(value)).to_string()
+            }
             _ => format!("start weft without the {source}"),
         };
         eprintln!(

@@ -8,11 +8,11 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
-use weft_model::NetworkName;
 use weft_model::objects::{
     Explanation, ModeSpec, PolicyChange, PolicyChanges, PolicyMode, PolicyView, Rule, RuleRow,
     Selector, ServersByPort, Suggestions,
 };
+use weft_model::{NetworkName, command};
 
 use self::file::PolicyFile;
 use self::output::{allowed, changed, explained, exported, list, mode_text, suggested};
@@ -193,8 +193,9 @@ fn suggest(args: NetworkArgs, client: &Client) -> anyhow::Result<()> {
         .retain(|row| row.networks.contains(&args.network));
     if found.rules.is_empty() && mode == PolicyMode::Off {
         bail!(
-            "nothing was recorded in network {0}; first run for a while: weft policy watch {0}",
-            args.network
+            "nothing was recorded in network {}; first run for a while: {}",
+            args.network,
+            command!("weft policy watch {}", args.network)
         );
     }
 

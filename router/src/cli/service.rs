@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, bail};
-use weft_host::config::quoted;
 use weft_host::external::missing_version;
 use weft_host::warning::project::joined;
-use weft_model::NodeId;
 use weft_model::control::Warning;
 use weft_model::objects::{
     ALLOW_FROM_LABEL, Check, Choice, ConnectionReport, ContainerPorts, Endpoint, EndpointRow,
@@ -14,6 +12,7 @@ use weft_model::objects::{
     QualifiedName, Scheduling, ServicePort, ServiceRow, ServiceSpec, Span, WhenUnready, publish_at,
     write_container_ports,
 };
+use weft_model::{NodeId, command};
 
 use super::{ChoiceArgs, EndpointArgs, HealthArgs, ServiceArgs, ServiceUpdateArgs, label_file};
 use crate::client::Client;
@@ -300,15 +299,12 @@ pub(crate) fn note_closed_ports(before: &ServiceSpec, args: &ServiceUpdateArgs) 
     if closed.is_empty() {
         return;
     }
-    let flags: Vec<String> = closed
+    let flags = closed
         .iter()
-        .map(|old| format!("--publish-add {}", quoted(&old.to_string())))
-        .collect();
+        .flat_map(|old| ["--publish-add".to_owned(), old.to_string()]);
     eprintln!(
-        "weft: note: --publish replaces all published ports; to publish the earlier ones too: \
-         weft service update {} {}",
-        before.name,
-        flags.join(" ")
+        "weft: note: --publish replaces all published ports; to publish the earlier ones too: {}",
+        command!("weft service update {}", before.name).args(flags)
     );
 }
 

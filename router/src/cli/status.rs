@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 use serde::Serialize;
 use weft_inspect::hosts::{self, HostState, HostStatus};
+use weft_model::command;
 use weft_model::control::{Severity, Status};
 
 use super::JsonFlag;
@@ -94,9 +95,8 @@ fn unchecked_text(hosts: &[String]) -> String {
     }
     format!(
         "\nchecked only on this host: configuration file, kernel features, pending restart, name \
-         server,\npacket loss, published ports in the firewall. To check the others: weft --on {} \
-         doctor",
-        hosts.join(",")
+         server,\npacket loss, published ports in the firewall. To check the others: {}",
+        command!("weft --on {} doctor", hosts.join(","))
     )
 }
 
@@ -147,7 +147,11 @@ fn text(hosts: &[HostStatus]) -> String {
         .iter()
         .filter(|host| host.omitted > 0 || host.state == HostState::TooOld)
     {
-        text += &format!("\nfor all warnings of {0}: weft --on {0} status", host.name);
+        text += &format!(
+            "\nfor all warnings of {}: {}",
+            host.name,
+            command!("weft --on {} status", host.name)
+        );
     }
     text
 }

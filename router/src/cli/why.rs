@@ -82,7 +82,10 @@ fn words(why: &Why) -> String {
         text += &format!(" (since {ago})");
     }
     if let Some(repair) = &why.repair {
-        text += &format!("\nto fix it: {repair}");
+        text += &match &why.repair_by {
+            Some(host) => format!("\n{host} suggests this, so trust it only on {host}: {repair}"),
+            None => format!("\nto fix it: {repair}"),
+        };
     }
     text
 }
@@ -184,6 +187,7 @@ mod tests {
             fault: None,
             since: None,
             repair: None,
+            repair_by: None,
         };
         let why = Why {
             works: false,
@@ -191,6 +195,7 @@ mod tests {
             place: Some("h1".to_owned()),
             since: None,
             repair: Some("weft up".to_owned()),
+            repair_by: None,
             rtt_ms: None,
             text: "a does not reach b".to_owned(),
             steps: vec![step("name", true), step("listener", false)],

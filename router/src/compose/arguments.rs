@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use weft_host::config::quoted;
+use weft_model::shell::quoted;
 
 /// Flags before the command that take a value.
 const GLOBAL_VALUES: &str = "-f --file -p --project-name --profile --env-file \

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use weft_host::members::plain;
 use weft_host::warning::project::paused_text;
+use weft_model::command;
 use weft_model::compose::ProjectState;
 use weft_model::objects::ServiceState;
 
@@ -140,14 +141,16 @@ pub(super) fn missed_restarts(
             {
                 notes.push(format!(
                     "{name} on {hosts} does not restart with {needed}; to restart it, run there: \
-                     weft compose restart {name}"
+                     {}",
+                    command!("weft compose restart").operand(name)
                 ));
             } else if here.contains(&name)
                 && let Some(hosts) = other_hosts(state, needed)
             {
                 notes.push(format!(
                     "{name} does not restart with {needed} on {hosts}; to restart it, run here: \
-                     weft compose restart {name}"
+                     {}",
+                    command!("weft compose restart").operand(name)
                 ));
             }
         }

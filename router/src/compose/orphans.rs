@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
+use weft_model::command;
 use weft_model::compose::ProjectState;
 use weft_model::objects::ServiceState;
 
@@ -33,9 +34,8 @@ pub(super) fn remove(
     if !is_wanted || !compose.has_read_all_profiles() {
         eprintln!(
             "weft: warning: this host has containers of services that the file lacks; to remove \
-             them: docker compose -p {} rm --stop {}",
-            model.name,
-            orphans.join(" ")
+             them: {}",
+            command!("docker compose -p {} rm --stop", model.name).args(&orphans)
         );
         return Ok(ExitCode::SUCCESS);
     }

@@ -9,6 +9,7 @@ pub(super) mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_host::warning::project::joined;
+use weft_host::warning::project::starting;
 use weft_model::NodeName;
 use weft_model::compose::{Claim, GlobalServices, ProjectState};
 use weft_model::homes::{Copies, HostCopy};
@@ -111,13 +112,14 @@ pub(super) enum Refusal {
     },
     #[error(
         "the data of {0} is on a host that was removed from the cluster, so nothing was started; \
-         to start {0} with this host's data, or with none: weft compose up -d {0}"
+         to start {0} with this host's data, or with none: {up}",
+        up = starting(.0)
     )]
     Lost(String),
     #[error(
         "{service} has no home, and the copy on {hosts} is a spare, whose data can be old or \
-         empty, so nothing was started; run on the host whose data it is to have: \
-         weft compose up -d {service}"
+         empty, so nothing was started; run on the host whose data it is to have: {}",
+        starting(.service)
     )]
     OnlySpare { service: String, hosts: String },
 }

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
-use weft_model::Proto;
 use weft_model::compose::{EngineState, HeldProject};
 use weft_model::objects::{SERVICE_LABEL, Span};
 use weft_model::ports;
+use weft_model::{Proto, command};
 
 use super::findings::Findings;
 use super::keys;
@@ -310,7 +310,8 @@ fn check_host_access(name: &str, service: &Service, findings: &mut Findings) {
     };
     findings.notes.insert(format!(
         "at {first}, service {name} reaches published ports, but this host's own programs only \
-         after: weft up --allow-host {ports}"
+         after: {}",
+        command!("weft up --allow-host {}", ports)
     ));
 }
 

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
+use weft_model::command;
 use weft_model::compose::{ProjectState, VacateRequest};
 use weft_model::objects::CopyState;
 
@@ -74,8 +75,8 @@ fn report_second_copies(request: &VacateRequest, state: &ProjectState) {
             );
         } else {
             eprintln!(
-                "weft: note: the copy of {service} here is retired; to give it clients again: weft \
-                 compose up -d {service}"
+                "weft: note: the copy of {service} here is retired; to give it clients again: {}",
+                command!("weft compose up -d").operand(service)
             );
         }
     }

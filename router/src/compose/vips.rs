@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use weft_host::warning::project::joined;
+use weft_model::command;
 use weft_model::compose::{EngineState, ProjectState, ProjectVips};
 use weft_model::objects::{ProjectVip, ServiceSpec, ServiceState, query_name};
 
@@ -167,8 +168,8 @@ pub(super) fn remove_with_last_host(client: &Client, project: &str, state: &Proj
         if let Err(error) = remove(client, &spec) {
             eprintln!(
                 "weft: warning: can't remove a virtual IP of the project: {error}; to remove it: \
-                 weft service rm {}",
-                spec.name
+                 {}",
+                command!("weft service rm {}", spec.name)
             );
         }
     }

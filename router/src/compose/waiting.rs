@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use weft_model::command;
 use weft_model::compose::ProjectState;
 use weft_model::objects::ServiceState;
 
@@ -112,7 +113,10 @@ impl Waiter<'_> {
         start: Instant,
     ) -> Result<()> {
         self.poll(awaited, start, |service| {
-            format!("to see why, run there: weft compose logs {service}")
+            format!(
+                "to see why, run there: {}",
+                command!("weft compose logs").operand(service)
+            )
         })
     }
 

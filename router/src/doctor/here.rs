@@ -17,7 +17,7 @@ pub(super) fn missing_features() -> Vec<Warning> {
         .map(|missing| DoctorWarning::HostLacks {
             what: missing.what.to_owned(),
             found: missing.found,
-            remedy: missing.remedy.to_owned(),
+            remedy: missing.remedy,
         })
         .map(|finding| finding.to_warning())
         .collect()

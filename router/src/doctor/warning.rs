@@ -4,10 +4,11 @@ use std::fmt;
 
 use serde::Serialize;
 use weft_host::warning::to_warning;
-use weft_model::control::Warning;
+use weft_model::control::{SubjectKind, Warning};
 use weft_model::objects::Span;
-use weft_model::warning::Remedy;
-use weft_model::{Label, Proto};
+use weft_model::shell::ShellCommand;
+use weft_model::warning::{Class, Classified};
+use weft_model::{Label, Proto, command};
 
 /// One problem. Its code is the variant's name in kebab case and never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -22,7 +23,7 @@ pub(super) enum DoctorWarning {
         what: String,
         found: String,
         #[serde(skip)]
-        remedy: String,
+        remedy: &'static str,
     },
     /// Another program uses the port for traffic between nodes.
     PortTaken {
@@ -49,7 +50,7 @@ pub(super) enum DoctorWarning {
     /// Note: with `--respect-firewall`, the INPUT rules block a published port.
     RelayedPortDropped {
         ports: Span,
-        allow: String,
+        allow: ShellCommand,
     },
     /// Note: the kernel refuses BPF programs, as in an unprivileged container, where nothing can be
     /// done about it.
@@ -124,10 +125,13 @@ impl fmt::Display for DoctorWarning {
                 ..
             } => write!(
                 f,
-                "the firewall's INPUT rules restrict port {port}/{proto} of service {service}, but \
-                 IPv4 clients of published ports bypass INPUT. To apply these rules: weft up \
-                 --respect-firewall. To allow only one network: weft service update {service} \
-                 --publish-from 192.0.2.0/24"
+                "the firewall's INPUT rules restrict port {port}/{proto} of service {service}, \
+                 but IPv4 clients of published ports bypass INPUT. To apply these rules: weft up \
+                 --respect-firewall. To allow only one network: {}",
+                command!(
+                    "weft service update {} --publish-from 192.0.2.0/24",
+                    service
+                )
             ),
             DoctorWarning::RelayedPortDropped { ports, allow } => write!(
                 f,
@@ -163,14 +167,15 @@ impl fmt::Display for DoctorWarning {
             ),
             DoctorWarning::PeerDown { node, tried } if tried.is_empty() => write!(
                 f,
-                "{node} is down, and no address of it is known; if it is permanently gone: weft \
-                 node rm {node}"
+                "{node} is down, and no address of it is known; if it is permanently gone: {}",
+                command!("weft node rm {}", node)
             ),
             DoctorWarning::PeerDown { node, tried } => write!(
                 f,
                 "{node} is down: no answer from {}. Check that it is running and that no firewall \
-                 drops UDP between the hosts. If it is permanently gone: weft node rm {node}",
-                tried.join(", ")
+                 drops UDP between the hosts. If it is permanently gone: {}",
+                tried.join(", "),
+                command!("weft node rm {}", node)
             ),
             DoctorWarning::NamesSilent { why } => write!(
                 f,
@@ -181,24 +186,33 @@ impl fmt::Display for DoctorWarning {
     }
 }
 
-impl Remedy for DoctorWarning {
-    fn remedy(&self) -> Option<String> {
+impl Classified for DoctorWarning {
+    fn class(&self) -> Class {
         match self {
-            DoctorWarning::HostLacks { remedy, .. } => Some(remedy.clone()),
-            DoctorWarning::RestartPending { .. } | DoctorWarning::NamesSilent { .. } => {
-                Some("weft restart".to_owned())
+            Self::PeerDown { node, .. } => Class::ERROR.about(SubjectKind::Node, node),
+            Self::PortTaken { port, .. } => Class::ERROR.about(SubjectKind::Port, port),
+            Self::ConfigurationInvalid { .. }
+            | Self::HostLacks { .. }
+            | Self::StateUnusable { .. }
+            | Self::RangeInUse { .. }
+            | Self::NoAnswer { .. }
+            | Self::NamesSilent { .. } => Class::ERROR,
+            Self::Starting { .. } | Self::RestartPending { .. } => Class::WARNING,
+            Self::SingleAdministrator { node } => Class::NOTE.about(SubjectKind::Node, node),
+            Self::PublishedPastFirewall { service, .. } => {
+                Class::NOTE.about(SubjectKind::Service, service)
             }
-            DoctorWarning::ConfigurationInvalid { .. }
-            | DoctorWarning::PortTaken { .. }
-            | DoctorWarning::StateUnusable { .. }
-            | DoctorWarning::RangeInUse { .. }
-            | DoctorWarning::RelayedPortDropped { .. }
-            | DoctorWarning::PublishedPastFirewall { .. }
-            | DoctorWarning::NoFastPath { .. }
-            | DoctorWarning::SingleAdministrator { .. }
-            | DoctorWarning::Starting { .. }
-            | DoctorWarning::NoAnswer { .. }
-            | DoctorWarning::PeerDown { .. } => None,
+            Self::RelayedPortDropped { .. } | Self::NoFastPath { .. } => Class::NOTE,
+        }
+    }
+
+    fn remedy(&self) -> Option<ShellCommand> {
+        match self {
+            Self::HostLacks { remedy, .. } => Some(ShellCommand::new(remedy, &[])),
+            Self::RestartPending { .. } | Self::NamesSilent { .. } => {
+                Some(command!("weft restart"))
+            }
+            _ => None,
         }
     }
 }

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use serde::de::IgnoredAny;
 use weft_kubernetes::client::ApiClient;
+use weft_model::command;
 use weft_model::objects::{Liveness, NodeRow, RemoveRequest};
 
 use super::daemon;
@@ -58,9 +59,9 @@ pub(super) async fn remove(
         ensure!(
             is_larger_side(own, &departed),
             "{} stays a member although its Node was deleted, because most hosts are down; start \
-             them, or run: weft node rm {}",
+             them, or run: {}",
             member.name,
-            member.node
+            command!("weft node rm {}", member.node)
         );
     }
     for member in departed {

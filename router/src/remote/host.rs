@@ -6,8 +6,8 @@ use std::process::Output;
 
 use anyhow::{Context, bail};
 use serde::Deserialize;
-use weft_host::config::quoted;
 use weft_model::control::Readiness;
+use weft_model::shell::quoted;
 
 use super::program::Program;
 use super::ssh::{Connection, Ssh, last_words};

@@ -10,7 +10,8 @@ use anyhow::{Context, Result};
 use nix::sys::signal::{SigSet, Signal};
 use serde::Serialize;
 use serde_json::Value;
-use weft_host::config::quoted;
+use weft_model::command;
+use weft_model::shell::quoted;
 
 use super::host::Host;
 use super::ssh::Ssh;
@@ -190,7 +191,10 @@ fn run_connected(
     let ssh = Ssh::new()?;
     let mut host = Host::examine(&ssh, name)?;
     let weft = host.weft.clone().with_context(|| {
-        format!("weft is not installed there; to install it: weft up --on {name}")
+        format!(
+            "weft is not installed there; to install it: {}",
+            command!("weft up --on {}", name)
+        )
     })?;
     if !has_terminal {
         host.ask_for_password()?;

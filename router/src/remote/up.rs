@@ -7,7 +7,8 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use serde::Serialize;
 use weft_host::config::settings::{self, Key, Setting};
-use weft_host::config::{Options, Token, quoted};
+use weft_host::config::{Options, Token};
+use weft_model::shell::quoted;
 
 use super::host::{DoctorWarnings, Host, Status};
 use super::program::Program;

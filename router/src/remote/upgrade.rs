@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::Args;
-use weft_host::config::quoted;
+use weft_model::command;
+use weft_model::shell::quoted;
 
 use self::baseline::Baseline;
 use super::host::{DoctorWarnings, Host, Status};
@@ -98,8 +99,8 @@ fn replace(
         Some(path) if host.prefix().is_some() => path,
         Some(path) => bail!("{path} belongs to a package: upgrade the package"),
         None => bail!(
-            "weft is not installed there; to install it: weft up --on {}",
-            host.name
+            "weft is not installed there; to install it: {}",
+            command!("weft up --on {}", host.name)
         ),
     };
     let previous = previous_program(&installed);

@@ -5,7 +5,8 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, bail};
-use weft_host::config::quoted;
+use weft_model::command;
+use weft_model::shell::quoted;
 
 use crate::remote::PROGRAMS;
 
@@ -27,11 +28,14 @@ pub(crate) fn serve_on(host: &str, port: Option<u16>) -> anyhow::Result<ExitCode
 
     match status.code() {
         Some(0) => Ok(ExitCode::SUCCESS),
-        Some(NOT_FOUND) => bail!("weft is not installed on {host}: weft up --on {host}"),
+        Some(NOT_FOUND) => bail!(
+            "weft is not installed on {host}: {}",
+            command!("weft up --on {}", host)
+        ),
         Some(WRONG_USAGE) => {
             bail!(
-                "the weft on {host} is too old for this page; to upgrade it: weft upgrade --on \
-                 {host}"
+                "the weft on {host} is too old for this page; to upgrade it: {}",
+                command!("weft upgrade --on {}", host)
             )
         }
         Some(SSH_FAILED) => bail!("the connection to {host} failed"),

@@ -27,7 +27,7 @@ use weft_model::underlay::{HostName, UnderlayAddr};
 use weft_model::warning::ClusterWarning;
 use weft_model::{
     EndpointId, EndpointName, ErrorKind, NetworkName, NodeId, NodeName, PeerNumber, ServiceName,
-    WallMicros,
+    WallMicros, command,
 };
 
 /// Origin of a node's name.
@@ -507,7 +507,8 @@ impl CommandError {
 
     pub(super) fn no_network(name: &NetworkName) -> Self {
         let text = format!(
-            "there is no network \"{name}\" (see: weft network ls); create it with: weft network create {name}"
+            "there is no network \"{name}\" (see: weft network ls); create it with: {}",
+            command!("weft network create {}", name)
         );
         Self::new(ErrorKind::NotFound, text)
     }

@@ -28,7 +28,7 @@ use exempt::Exemptions;
 use observed::{Observations, Observed};
 use pending::{Requested, is_signed, pending_removals, still_pending, waits_only_for};
 use weft_model::warning::ClusterWarning;
-use weft_model::{NodeId, NodeName, Now};
+use weft_model::{NodeId, NodeName, Now, command};
 
 /// How long a command waits for the voters.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -334,7 +334,8 @@ impl Removals {
 /// Error of a node that leaves, if no member has confirmed its departure.
 pub(super) fn unconfirmed_farewell(name: &NodeName) -> CommandError {
     CommandError::unavailable(format!(
-        "no other node confirmed that this one leaves; run on another node: weft node rm {name}"
+        "no other node confirmed that this one leaves; run on another node: {}",
+        command!("weft node rm {}", name)
     ))
 }
 

@@ -21,7 +21,7 @@ use weft_host::store::disk::Disk;
 use weft_host::system::whole_file;
 use weft_host::warning::DaemonWarning;
 use weft_inspect::events;
-use weft_model::{NodeId, Secret};
+use weft_model::{NodeId, Secret, command};
 
 use super::machine::{BOARD, MACHINE, Machine};
 use super::membership;
@@ -336,11 +336,13 @@ fn make_private(path: &Path) -> Result<()> {
             Found::Foreign(name) => bail!(
                 "other users can access {path} (mode {mode:o}), and it contains {name:?}, which \
                  is not weft's: give weft a directory of its own with --state-dir, or close this \
-                 one: chmod 700 {path}"
+                 one: {}",
+                command!("chmod 700 {}", path)
             ),
             Found::Writable => bail!(
                 "other users may have changed files in {path} (mode {mode:o}); if you are sure \
-                 that they have not: chmod 700 {path}"
+                 that they have not: {}",
+                command!("chmod 700 {}", path)
             ),
         }
     }
@@ -397,8 +399,9 @@ fn check_key(path: &Path) -> Result<()> {
     let mode = check_owner(path)?.mode() & 0o777;
     ensure!(
         mode & 0o077 == 0,
-        "other users can read {} (mode {mode:o}); to fix this: chmod 600 {0}",
+        "other users can read {} (mode {mode:o}); to fix this: {}",
         path.display(),
+        command!("chmod 600 {}", path.display())
     );
     Ok(())
 }

@@ -5,8 +5,9 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, bail};
-use weft_host::config::{Options, quoted};
+use weft_host::config::Options;
 use weft_host::system::whole_file;
+use weft_model::shell::quoted;
 
 use crate::background;
 

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use serde_json::{Map, Value};
+use weft_model::shell::quoted;
 
 use super::typed::ValueError;
 use super::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR, Options};
@@ -126,16 +127,6 @@ fn flag(field: &str, value: Value) -> Vec<String> {
         Value::Array(all) => all.into_iter().flat_map(|one| flag(field, one)).collect(),
         Value::String(text) => vec![format!("--{name} {}", quoted(&text))],
         other => vec![format!("--{name} {other}")],
-    }
-}
-
-/// Quotes a word for a shell, if necessary.
-pub fn quoted(text: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,=@%+".contains(c);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        text.to_owned()
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
     }
 }
 

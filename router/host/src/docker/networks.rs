@@ -13,7 +13,7 @@ use weft_model::compose::{
 };
 use weft_model::objects::{Labels, NetworkView};
 use weft_model::view::View;
-use weft_model::{ErrorKind, Label, NetworkName};
+use weft_model::{ErrorKind, Label, NetworkName, command};
 
 use super::engine::{Engine, encoded, escaped};
 use super::state::{DockerState, EngineNetwork, NetworkRole, Role};
@@ -209,10 +209,10 @@ impl Driver {
                 let warning = match listed.iter().find(|l| l.name == name) {
                     Some(found) if found.is_ours() => None,
                     Some(_) => Some(format!(
-                        "Docker containers can't join the cluster's network \"{}\", because Docker \
-                     has another network \"{name}\"; to \
-                     remove that: docker network rm {name}",
-                        network.name
+                        "Docker containers can't join the cluster's network \"{}\", because \
+                         Docker has another network \"{name}\"; to remove that: {}",
+                        network.name,
+                        command!("docker network rm {}", name)
                     )),
                     None => {
                         self.create_in_engine(engine, name, network, &Labels::new())
@@ -322,8 +322,8 @@ impl DockerState {
 
         let text = format!(
             "this host has left the cluster, but Docker keeps networks that containers use; after \
-             removing these containers, run: docker network rm {}",
-            in_use.join(" ")
+             removing these containers, run: {}",
+            command!("docker network rm").args(&in_use)
         );
         Err(ApiError::new(ErrorKind::Conflict, text))
     }

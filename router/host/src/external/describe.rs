@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use weft_kernel::KernelWarning;
+use weft_model::command;
 use weft_model::objects::{Endpoint, ExternalAttached};
 use weft_model::view::View;
 
@@ -108,7 +109,7 @@ async fn silence_warning(endpoint: &Endpoint, others: &[&Endpoint]) -> Option<St
     let tried = probing::silent_probes(ip, &known).await?;
     Some(format!(
         "{ip} does not answer {tried}; it may be off, or a firewall may admit only its own port; \
-         to test that port: weft why CLIENT {}:PORT",
-        endpoint.called()
+         to test that port: {}",
+        command!("weft why CLIENT {}:PORT", endpoint.called())
     ))
 }

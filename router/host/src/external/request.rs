@@ -8,7 +8,7 @@ use weft_model::objects::{
     OutsideTarget, PublicKey, Role, TargetState, WEFT_PREFIX, default_network, is_in_home_zone,
 };
 use weft_model::view::View;
-use weft_model::{EndpointId, Label, claims};
+use weft_model::{EndpointId, Label, claims, command};
 
 /// Most external endpoints of one host.
 pub(super) const MAX_EXTERNAL: usize = 256;
@@ -33,7 +33,8 @@ pub(super) enum Refusal {
     TooLong,
     #[error(
         "the {noun} {name} on this host has the same name, target, subnet or key, and only labels \
-         and ports can be changed; to replace it, first run: weft detach {id}"
+         and ports can be changed; to replace it, first run: {advice}",
+        advice = command!("weft detach {}", .id)
     )]
     Collision {
         noun: &'static str,
@@ -41,8 +42,9 @@ pub(super) enum Refusal {
         id: EndpointId,
     },
     #[error(
-        "the WireGuard device {name} exists; to change only its labels and ports, add: --public-key \
-         {key}; to give it a new key, first run: weft detach {name}"
+        "the WireGuard device {name} exists; to change only its labels and ports, add: \
+         --public-key {key}; to give it a new key, first run: {advice}",
+        advice = command!("weft detach {}", .name)
     )]
     OtherKey { name: Label, key: PublicKey },
     #[error("a host can attach {MAX_EXTERNAL} targets, LANs and devices; use another host")]

@@ -13,7 +13,7 @@ use weft_model::objects::{
     Abilities, DeviceReport, DeviceRow, Endpoint, EndpointRow, Presence, PublicKey, Revoked, Which,
 };
 use weft_model::view::View;
-use weft_model::{EndpointId, ErrorKind, Label, NodeId};
+use weft_model::{EndpointId, ErrorKind, Label, NodeId, command};
 
 use super::Externals;
 use crate::address_owner::node_name;
@@ -36,9 +36,9 @@ impl Externals {
                 let gateway = node_name(&view, &device.node);
                 return Err(ApiError::conflict(format!(
                     "the gateway {gateway} runs a weft older than 0.5.0, which would ignore the \
-                     revocation; run there: weft detach {}; or remove that host: weft node rm \
-                     {gateway}",
-                    device.id
+                     revocation; run there: {}; or remove that host: {}",
+                    command!("weft detach {}", device.id),
+                    command!("weft node rm {}", gateway)
                 )));
             }
         }

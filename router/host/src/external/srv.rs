@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use tokio::task::spawn_blocking;
-use weft_model::Label;
 use weft_model::objects::{
     Domain, EXTERNAL_LABELS, Endpoint, FULL_NAMES_LABEL, OutsideTarget, default_network,
 };
 use weft_model::view::View;
+use weft_model::{Label, command};
 
 use crate::name_server;
 use crate::system::lookup;
@@ -35,18 +35,18 @@ pub(super) async fn advice(view: &View, wanted: &Endpoint) -> Option<String> {
 }
 
 fn commands(name: &Domain, hosts: &[String], wanted: &Endpoint) -> Option<String> {
-    let network = if wanted.network == default_network() {
-        String::new()
-    } else {
-        format!(" --network {}", wanted.network)
-    };
+    let network =
+        (wanted.network != default_network()).then(|| ["--network", wanted.network.as_str()]);
 
     // Users paste these lines, so only valid names may get into them.
     let targets = hosts.iter().filter_map(|host| host.parse().ok());
     let lines: BTreeSet<String> = targets
         .map(|target: OutsideTarget| {
             let name = name_flag(&target.to_string()).unwrap_or_default();
-            format!("\nweft attach --outside {target}{name}{network}")
+            let attach = command!("weft attach --outside {}", target)
+                .args(name.split_whitespace())
+                .args(network.into_iter().flatten());
+            format!("\n{attach}")
         })
         .collect();
 

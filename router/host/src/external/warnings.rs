@@ -1,8 +1,8 @@
 //! Warnings about external endpoints.
 
-use weft_model::NodeId;
 use weft_model::objects::{Abilities, Endpoint, default_network};
 use weft_model::view::View;
+use weft_model::{NodeId, command};
 
 use super::{Externals, request};
 use crate::address_owner::node_name;
@@ -157,13 +157,13 @@ pub(super) fn fate_of_name(view: &View, endpoint: &Endpoint) -> Option<String> {
         Some(other) => format!("{name} now means {} for all containers", other.called()),
         None => format!("containers now connect to {name} directly, from their own hosts"),
     };
-    let network = if endpoint.network == default_network() {
-        String::new()
-    } else {
-        format!(" --network {}", endpoint.network)
-    };
-    Some(format!(
-        "{fate}; to undo that: weft attach --outside {name} --name {}{network}",
+    let mut undo = command!(
+        "weft attach --outside {} --name {}",
+        name,
         endpoint.called()
-    ))
+    );
+    if endpoint.network != default_network() {
+        undo = undo.arg("--network").arg(&endpoint.network);
+    }
+    Some(format!("{fate}; to undo that: {undo}"))
 }

@@ -13,6 +13,7 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use redb::backends::{FileBackend, InMemoryBackend};
 use redb::{Builder, Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
 use weft_core::store::{Key, Stored};
+use weft_model::command;
 
 use crate::system::whole_file;
 
@@ -30,9 +31,13 @@ fn checking() -> Builder {
 pub fn way_back(path: &Path) -> String {
     format!(
         "can't open {0}. If it is damaged, restore a backup (weft restore FILE), or move it away \
-         and join the cluster again: \
-         mv {0} {0}.damaged && weft up --join TOKEN",
-        path.display()
+         and join the cluster again: {1}",
+        path.display(),
+        command!(
+            "mv {} {}.damaged && weft up --join TOKEN",
+            path.display(),
+            path.display()
+        )
     )
 }
 

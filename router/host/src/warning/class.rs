@@ -1,126 +1,76 @@
-//! Severity and subject of a warning. Both follow from its code and its fields, which never change.
+//! Severity, subject and remedy of the daemon's own warnings.
 
-use std::collections::BTreeMap;
+use weft_model::command;
+use weft_model::control::SubjectKind;
+use weft_model::shell::ShellCommand;
+use weft_model::warning::{Class, Classified};
 
-use weft_model::control::{Severity, Subject, SubjectKind};
+use super::{DaemonWarning, SAVE_NODE};
 
-const ERRORS: &[&str] = &[
-    "addresses-missing",
-    "clone-of-this-node",
-    "clone-writes",
-    "configuration-invalid",
-    "container-disconnected",
-    "cut-off",
-    "disk-refuses",
-    "disk-stalled",
-    "docker-network",
-    "forwards-dropped",
-    "home-lost",
-    "host-down",
-    "host-lacks",
-    "kernel-refuses",
-    "key-mismatch",
-    "kubernetes-unreachable",
-    "lan-dropped",
-    "left-out",
-    "let-in-by-removed",
-    "names-silent",
-    "network-gone",
-    "no-answer",
-    "no-backend-ready",
-    "objects-lost",
-    "output-dropped",
-    "peer-deaf",
-    "peer-down",
-    "pod-address-lost",
-    "policy-bypassed",
-    "policy-ignored",
-    "port-dropped",
-    "port-held",
-    "port-lost",
-    "port-taken",
-    "publish-from-ignored",
-    "range-in-use",
-    "removed",
-    "roster-forked",
-    "roster-other-keys",
-    "state-deleted",
-    "state-unusable",
-    "tunnel-dropped",
-];
-const NOTES: &[&str] = &[
-    "bridge-rule-skipped",
-    "copy-stopped",
-    "input-rule-skipped",
-    "ipv6-clients-relayed",
-    "name-spans-projects",
-    "no-fast-path",
-    "node-drained",
-    "published-past-firewall",
-    "relayed-port-dropped",
-];
-
-/// Fields that name an object, the most specific one first.
-const SUBJECTS: [(&str, SubjectKind); 13] = [
-    ("container", SubjectKind::Container),
-    ("pod", SubjectKind::Container),
-    ("endpoint", SubjectKind::Container),
-    ("project", SubjectKind::Project),
-    ("service", SubjectKind::Service),
-    ("network", SubjectKind::Network),
-    ("rule", SubjectKind::Rule),
-    ("policy", SubjectKind::Rule),
-    ("node_name", SubjectKind::Node),
-    ("node_id", SubjectKind::Node),
-    ("node", SubjectKind::Node),
-    ("file", SubjectKind::File),
-    ("port", SubjectKind::Port),
-];
-
-pub(super) fn severity(code: &str) -> Severity {
-    if ERRORS.contains(&code) {
-        Severity::Error
-    } else if NOTES.contains(&code) {
-        Severity::Note
-    } else {
-        Severity::Warning
-    }
-}
-
-pub(super) fn subject(fields: &BTreeMap<String, String>) -> Option<Subject> {
-    // The fields of a `Named`.
-    if let Some((kind, name)) = fields.get("object_kind").zip(fields.get("object_name")) {
-        let kind = serde_json::from_value(kind.as_str().into()).ok()?;
-        let name = name.clone();
-        return Some(Subject { kind, name });
+impl Classified for DaemonWarning {
+    fn class(&self) -> Class {
+        match self {
+            Self::StateDeleted { file }
+            | Self::DiskRefuses { file, .. }
+            | Self::DiskStalled { file } => Class::ERROR.about(SubjectKind::File, file.display()),
+            Self::DockerNetwork { network, .. } => {
+                Class::ERROR.about(SubjectKind::Network, network)
+            }
+            Self::HostDown { node, .. } => Class::ERROR.about(SubjectKind::Node, node),
+            Self::PortHeld { service, .. } | Self::NoBackendReady { service, .. } => {
+                Class::ERROR.about(SubjectKind::Service, service)
+            }
+            Self::CutOff { .. } => Class::ERROR,
+            Self::MulticastExceeded { container, .. }
+            | Self::TooManyQueries { container, .. }
+            | Self::ContainerLimitNear { container, .. } => {
+                Class::WARNING.about(SubjectKind::Container, container)
+            }
+            Self::NoProxyHeader { container, .. } => {
+                Class::WARNING.about(SubjectKind::Container, container)
+            }
+            Self::AttachmentUnreadable { endpoint } => {
+                Class::WARNING.about(SubjectKind::Container, endpoint)
+            }
+            Self::FileLost { file, .. } => Class::WARNING.about(SubjectKind::File, file.display()),
+            Self::NameShared { node, .. } | Self::AddressesBlocked { node, .. } => {
+                Class::WARNING.about(SubjectKind::Node, node)
+            }
+            Self::RelaysFull {
+                port: Some(port), ..
+            }
+            | Self::UdpClientsFull {
+                port: Some(port), ..
+            } => Class::WARNING.about(SubjectKind::Port, port),
+            Self::MulticastIgnored { .. }
+            | Self::NoAdministrator
+            | Self::UplinkFailed { .. }
+            | Self::MetricsRefused { .. }
+            | Self::NameUnresolved { .. }
+            | Self::RelaysFull { port: None, .. }
+            | Self::UdpClientsFull { port: None, .. } => Class::WARNING,
+            Self::NodeDrained => Class::NOTE,
+            Self::Policy(warning) => warning.class(),
+            Self::Stack(warning) => warning.class(),
+            Self::Project(warning) => warning.class(),
+            Self::Wait(warning) => warning.class(),
+            Self::Kernel(warning) => warning.class(),
+            Self::Cluster(warning) => warning.class(),
+        }
     }
 
-    SUBJECTS.into_iter().find_map(|(field, kind)| {
-        let name = fields.get(field)?.clone();
-        Some(Subject { kind, name })
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn object_that_was_created_twice_is_the_subject() {
-        let named = weft_model::warning::Named::Name("nas.lan".parse().unwrap());
-        let mut fields = BTreeMap::new();
-        let value = serde_json::json!({ "object": named });
-        crate::warning::flatten("", &value, &mut fields);
-
-        let Subject { kind, name } = subject(&fields).unwrap();
-        assert_eq!((kind, name.as_str()), (SubjectKind::Name, "nas.lan"));
-    }
-
-    #[test]
-    fn classified_codes_are_in_the_manual() {
-        let manual = include_str!("../../../../docs/warnings.md");
-        for code in ERRORS.iter().chain(NOTES) {
-            assert!(manual.contains(&format!("`{code}`")), "{code}");
+    fn remedy(&self) -> Option<ShellCommand> {
+        match self {
+            Self::AddressesBlocked { name, .. } => Some(command!("weft node rm {} --force", name)),
+            Self::NodeDrained => Some(command!("weft node drain --undo")),
+            Self::NameShared { .. } => Some(command!("weft up --name NAME")),
+            Self::AttachmentUnreadable { endpoint } => Some(command!("weft detach {}", endpoint)),
+            Self::StateDeleted { .. } => Some(ShellCommand::new(SAVE_NODE, &[])),
+            Self::Policy(warning) => warning.remedy(),
+            Self::Wait(wait) => wait.remedy(),
+            Self::Kernel(warning) => warning.remedy(),
+            Self::Cluster(warning) => warning.remedy(),
+            _ => None,
         }
     }
 }

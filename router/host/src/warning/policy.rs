@@ -4,9 +4,12 @@ use std::fmt;
 
 use serde::Serialize;
 use weft_model::admissions::{declared_clients, is_limited};
+use weft_model::control::SubjectKind;
 use weft_model::objects::{Abilities, Endpoint, Kind, QualifiedName};
 use weft_model::rule_advice::objection;
+use weft_model::shell::ShellCommand;
 use weft_model::view::View;
+use weft_model::warning::{Class, Classified};
 use weft_model::{Label, NetworkName, NodeName, ServiceName};
 
 /// Limit of the warnings of one kind, which `weft policy ls` has in full.
@@ -36,7 +39,7 @@ pub enum PolicyWarning {
         rule: String,
         why: String,
         #[serde(skip)]
-        remove: String,
+        remove: ShellCommand,
     },
     /// A container of this host declares a client that needs a rule nevertheless.
     DeclarationLimited { container: Label, client: Label },
@@ -141,8 +144,29 @@ fn limited(view: &View, container: &Endpoint) -> Option<PolicyWarning> {
     })
 }
 
-impl PolicyWarning {
-    pub(crate) fn remedy(&self) -> Option<String> {
+impl Classified for PolicyWarning {
+    fn class(&self) -> Class {
+        match self {
+            Self::PolicyBypassed { container, .. } => {
+                Class::ERROR.about(SubjectKind::Container, container)
+            }
+            Self::PolicyIgnored { network, .. } => {
+                Class::ERROR.about(SubjectKind::Network, network)
+            }
+            Self::PublishFromIgnored { service, .. } => {
+                Class::ERROR.about(SubjectKind::Service, service)
+            }
+            Self::DeclarationIgnored { container, .. }
+            | Self::DeclarationLimited { container, .. }
+            | Self::LookupsUnrestricted { container, .. } => {
+                Class::WARNING.about(SubjectKind::Container, container)
+            }
+            Self::RuleUseless { rule, .. } => Class::WARNING.about(SubjectKind::Rule, rule),
+            Self::RulesIgnored { .. } => Class::WARNING,
+        }
+    }
+
+    fn remedy(&self) -> Option<ShellCommand> {
         match self {
             Self::RuleUseless { remove, .. } => Some(remove.clone()),
             _ => None,

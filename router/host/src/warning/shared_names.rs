@@ -5,11 +5,12 @@ use std::fmt;
 
 use serde::Serialize;
 use weft_model::admissions::declared_clients;
+use weft_model::control::SubjectKind;
 use weft_model::objects::{ALLOW_FROM_LABEL, SERVICE_LABEL};
 use weft_model::shared_names::SharedName;
 use weft_model::view::View;
-use weft_model::warning::Remedy;
-use weft_model::{Label, ServiceName};
+use weft_model::warning::{Class, Classified};
+use weft_model::{Label, ServiceName, command};
 
 #[derive(Debug, Serialize)]
 #[serde(tag = "code", rename = "name-spans-projects")]
@@ -77,8 +78,12 @@ impl fmt::Display for SharedNameNote {
             }
             UsedBy::Service { service } => write!(
                 f,
-                "service {shared}; for one of them: weft service update {service} --select {}",
-                shared.pattern()
+                "service {shared}; for one of them: {}",
+                command!(
+                    "weft service update {} --select {}",
+                    service,
+                    shared.pattern()
+                )
             ),
             UsedBy::DeclaredService { .. } => write!(
                 f,
@@ -88,8 +93,16 @@ impl fmt::Display for SharedNameNote {
     }
 }
 
-impl Remedy for SharedNameNote {
-    fn remedy(&self) -> Option<String> {
-        None
+impl Classified for SharedNameNote {
+    fn class(&self) -> Class {
+        match &self.used_by {
+            UsedBy::Rule { rule } => Class::NOTE.about(SubjectKind::Rule, rule),
+            UsedBy::Service { service } | UsedBy::DeclaredService { service } => {
+                Class::NOTE.about(SubjectKind::Service, service)
+            }
+            UsedBy::Declaration { container } => {
+                Class::NOTE.about(SubjectKind::Container, container)
+            }
+        }
     }
 }

@@ -5,7 +5,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 use serde::Serialize;
-use weft_model::{Label, NodeName, Proto, ServiceName};
+use weft_model::control::SubjectKind;
+use weft_model::warning::{Class, Classified};
+use weft_model::{Label, NodeName, Proto, ServiceName, command};
 
 /// The code of a warning is the variant's name in kebab case and never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -102,14 +104,50 @@ impl PortLoss {
             Self::ToContainer => write!(f, "container {owner}; give one of them another port"),
             Self::Reserved => write!(
                 f,
-                "container {owner}, for which this host has reserved it; to end that: weft port \
-                 release {port}"
+                "container {owner}, for which this host has reserved it; to end that: {}",
+                command!("weft port release {}", port)
             ),
             Self::UntilUpgrade => write!(
                 f,
                 "container {owner}, because a host runs a weft older than 0.6.0; upgrade all hosts \
                  and restart the container, or choose another port"
             ),
+        }
+    }
+}
+
+impl Classified for StackWarning {
+    fn class(&self) -> Class {
+        match self {
+            Self::PortLost { container, .. } => {
+                Class::ERROR.about(SubjectKind::Container, container)
+            }
+            Self::ContainerDisconnected { container, .. } => {
+                Class::ERROR.about(SubjectKind::Container, container)
+            }
+            Self::PodAddressLost { pod, .. } => Class::ERROR.about(SubjectKind::Container, pod),
+            Self::KubernetesUnreachable { .. } => Class::ERROR,
+            Self::LabelIgnored { container, .. }
+            | Self::DefaultAddressIgnored { container, .. } => {
+                Class::WARNING.about(SubjectKind::Container, container)
+            }
+            Self::SocketMounted { container, .. } => {
+                Class::WARNING.about(SubjectKind::Container, container)
+            }
+            Self::ListIncomplete { node, .. } => Class::WARNING.about(SubjectKind::Node, node),
+            Self::NetworkPolicyIgnored { policy, .. } => {
+                Class::WARNING.about(SubjectKind::Rule, policy)
+            }
+            Self::AddressUnheld { service, .. } => {
+                Class::WARNING.about(SubjectKind::Service, service)
+            }
+            Self::ListUnavailable { .. }
+            | Self::ExternalImpaired { .. }
+            | Self::PodNameAmbiguous { .. }
+            | Self::KubeProxyOff
+            | Self::KubeProxyIpvs
+            | Self::NetworkPolicyOff
+            | Self::ResolvedRefused { .. } => Class::WARNING,
         }
     }
 }
@@ -126,7 +164,11 @@ impl Display for StackWarning {
                 write!(f, "container {container} runs, but has lost its network; ")?;
                 match project {
                     Some(project) => write!(f, "in project {project}, run: weft compose up -d"),
-                    None => write!(f, "to connect it: docker restart {container}"),
+                    None => write!(
+                        f,
+                        "to connect it: {}",
+                        command!("docker restart {}", container)
+                    ),
                 }
             }
             Self::ListIncomplete { node, why } => write!(
@@ -179,7 +221,8 @@ impl Display for StackWarning {
             } => write!(
                 f,
                 "pod {namespace}/{pod} has no network, because its address {address} no longer \
-                 belongs to this node; to replace it: kubectl -n {namespace} delete pod {pod}"
+                 belongs to this node; to replace it: {}",
+                command!("kubectl -n {} delete pod {}", namespace, pod)
             ),
             Self::DefaultAddressIgnored { container, address } => write!(
                 f,

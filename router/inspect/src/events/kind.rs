@@ -4,7 +4,6 @@ use std::fmt;
 
 use serde::Serialize;
 use weft_kernel::Part;
-use weft_model::warning::Remedy;
 
 /// Kind of an event. Its code is the variant's name in kebab case and never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -114,12 +113,6 @@ pub enum EventKind {
         warning: String,
         text: String,
     },
-}
-
-impl Remedy for EventKind {
-    fn remedy(&self) -> Option<String> {
-        None
-    }
 }
 
 impl fmt::Display for EventKind {

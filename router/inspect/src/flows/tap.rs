@@ -7,7 +7,7 @@ use weft_model::layout::{container_mac, peer_mac, vxlan_mac};
 use weft_model::objects::Endpoint;
 use weft_model::tap::{Tap, TapRequest};
 use weft_model::view::View;
-use weft_model::{ErrorKind, refers_to_node};
+use weft_model::{ErrorKind, command, refers_to_node};
 
 use crate::events::{EventKind, EventLog};
 
@@ -63,7 +63,10 @@ fn found(view: &View, given: &str) -> Result<Found, ApiError> {
 
     if let Some(other) = containers.first() {
         let host = node_name(view, &other.node);
-        let text = format!("{given} is on {host}: run weft tap there, or weft tap {host} here");
+        let text = format!(
+            "{given} is on {host}: run weft tap there, or {} here",
+            command!("weft tap {}", host)
+        );
         return Err(ApiError::new(ErrorKind::Conflict, text));
     }
 

@@ -20,7 +20,7 @@ use weft_model::diagnostics::{Observations, PathCheck, PathRole, Step};
 use weft_model::objects::Endpoint;
 use weft_model::reach::{Open, Traffic, reach, reach_with};
 use weft_model::view::View;
-use weft_model::{NodeName, Proto, ServiceName};
+use weft_model::{NodeName, Proto, ServiceName, command};
 
 use super::fault::{Fault, is_table_full};
 use super::namespace::Namespace;
@@ -505,7 +505,14 @@ impl End {
         match (others, through) {
             ([other], Some((service, service_port))) => {
                 let udp = if port.ends_with("/udp") { "/udp" } else { "" };
-                format!("weft service update {service} --port {service_port}:{other}{udp}")
+                command!(
+                    "weft service update {} --port {}:{}{}",
+                    service,
+                    service_port,
+                    other,
+                    udp
+                )
+                .to_string()
             }
             _ => format!(
                 "start a program in {} that listens on port {port}",
@@ -524,7 +531,7 @@ impl End {
             KernelWarning::PortDropped { advice, .. } => Some(Fault::ContainerFirewall {
                 port,
                 proto,
-                repair: format!("{enter} {}", advice.allow),
+                repair: enter.clone().running(advice.allow).to_string(),
             }),
             _ => None,
         })

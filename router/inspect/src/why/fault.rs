@@ -5,12 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::Serialize;
 use weft_core::path::{NARROWEST, NARROWEST_INNER};
-use weft_host::warning::to_warning;
+use weft_host::warning::unclassified;
 use weft_kernel::Defect;
 use weft_model::diagnostics::Step;
 use weft_model::objects::{ClosedPorts, Obstacle};
-use weft_model::warning::Remedy;
-use weft_model::{NetworkName, Proto, ServiceName};
+use weft_model::shell::ShellCommand;
+use weft_model::{NetworkName, Proto, ServiceName, command};
 
 use super::stage::Stage;
 
@@ -297,7 +297,7 @@ impl Fault {
 
     /// Returns a failed step with the time of the failure.
     pub(super) fn since(&self, stage: Stage, place: impl Into<String>, since: Option<u64>) -> Step {
-        let warning = to_warning(self);
+        let warning = unclassified(self);
         Step {
             step: stage.name().to_owned(),
             subject: None,
@@ -306,32 +306,32 @@ impl Fault {
             text: warning.text,
             fault: Some(warning.code),
             since,
-            repair: warning.remedy,
+            repair: self.repair(),
+            repair_by: None,
         }
     }
 
     /// Fault for routes that a container lacks. `enter`: prefix of commands that are to run in the
     /// container.
-    pub(crate) fn way_lost(lost: &[Defect], enter: &str) -> Option<Self> {
+    pub(crate) fn way_lost(lost: &[Defect], enter: &ShellCommand) -> Option<Self> {
         let first = lost.iter().min_by_key(|lost| lost.what)?;
-        let steps: Vec<&str> = lost.iter().map(|lost| lost.repair.as_str()).collect();
+        let steps = lost.iter().map(|lost| lost.repair.clone());
         Some(Self::WayLost {
             what: first.what.to_string(),
-            repair: match steps[..] {
-                [one] => format!("{enter} {one}"),
-                [..] => format!("{enter} sh -c '{}'", steps.join(" && ")),
-            },
+            repair: enter
+                .clone()
+                .running(steps.reduce(ShellCommand::and)?)
+                .to_string(),
         })
     }
-}
 
-impl Remedy for Fault {
-    fn remedy(&self) -> Option<String> {
+    /// Returns a command, or an instruction if no command can fix the fault.
+    fn repair(&self) -> Option<String> {
         match self {
             Fault::NameUnknown { name, nearest } => {
                 let meant = nearest.as_ref().map(|name| format!("use the name {name}"));
                 let command = if is_outside(name) {
-                    format!("getent hosts {name}")
+                    command!("getent hosts").operand(name).to_string()
                 } else {
                     "weft ps".to_owned()
                 };
@@ -339,7 +339,8 @@ impl Remedy for Fault {
             }
             Fault::ProjectNameAbsent { name, .. } => Some(for_absent_name(name)),
             Fault::StaleRecord { name, address } => Some(format!(
-                "if no container will get {address} again: weft dns rm {name} {address}"
+                "if no container will get {address} again: {}",
+                command!("weft dns rm {} {}", name, address)
             )),
             Fault::OtherNetwork { repair, .. }
             | Fault::NoBackend { repair, .. }
@@ -352,12 +353,12 @@ impl Remedy for Fault {
                 repair.clone()
             }
             Fault::NoBackendReady { service, .. } => {
-                Some(format!("weft service inspect {service}"))
+                Some(command!("weft service inspect {}", service).to_string())
             }
             Fault::PortHeld { owner, host, .. } => opening(owner, host),
             Fault::HostClosed { host, allow, .. } => allow
                 .as_ref()
-                .map(|ports| format!("weft up --allow-host {ports}, on {host}")),
+                .map(|ports| format!("{}, on {host}", command!("weft up --allow-host {}", ports))),
             Fault::PrivateName { name, .. } => Some(format!("use the name {name}.weft.internal")),
             Fault::NamesSilent { .. } => Some("weft restart".to_owned()),
             Fault::LoopbackOnly {
@@ -370,7 +371,8 @@ impl Remedy for Fault {
                 Some(format!("have {program} listen on {all}:{port}"))
             }
             Fault::HostDown { host, .. } => Some(format!(
-                "start {host}, or if it is permanently gone: weft node rm {host}"
+                "start {host}, or if it is permanently gone: {}",
+                command!("weft node rm {}", host)
             )),
             Fault::AddressUnused { .. } => Some("weft ps".to_owned()),
             Fault::HostRemoved { host } => Some(format!(
@@ -380,7 +382,7 @@ impl Remedy for Fault {
                 Some(format!("upgrade weft on {host}"))
             }
             Fault::MulticastOff { network } => {
-                Some(format!("weft network set {network} --multicast on"))
+                Some(command!("weft network set {} --multicast on", network).to_string())
             }
             Fault::NoMember { .. } => Some("weft multicast ls".to_owned()),
             Fault::WeftNotRunning { host, .. } => Some(format!("weft up, on {host}")),
@@ -393,10 +395,13 @@ impl Remedy for Fault {
                 "nothing, it works again; if this happens often, forward UDP port 6783 to {host} \
                  on that router"
             )),
-            Fault::ConnectionTableFull { max } => Some(format!(
-                "sysctl -w net.netfilter.nf_conntrack_max={}",
-                max.saturating_mul(2)
-            )),
+            Fault::ConnectionTableFull { max } => Some(
+                command!(
+                    "sysctl -w net.netfilter.nf_conntrack_max={}",
+                    max.saturating_mul(2)
+                )
+                .to_string(),
+            ),
             Fault::LongPacketsLost { bytes, .. } if *bytes <= NARROWEST_INNER => Some(format!(
                 "raise the MTU of the network between them: weft needs at least {NARROWEST} bytes"
             )),
@@ -447,7 +452,7 @@ fn is_outside(name: &str) -> bool {
 /// Returns the command that shows an object of Kubernetes. `name` is `NAMESPACE/NAME`.
 fn describe(kind: &str, name: &str) -> Option<String> {
     let (namespace, name) = name.split_once('/')?;
-    Some(format!("kubectl -n {namespace} describe {kind} {name}"))
+    Some(command!("kubectl -n {} describe {} {}", namespace, kind, name).to_string())
 }
 
 /// Returns how to open a published port on a host that closes it.

@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 
 use weft_host::address_owner::node_name;
-use weft_model::Proto;
 use weft_model::diagnostics::{Why, WhyRequest};
 use weft_model::multicast::{Destination, containers, receivers};
 use weft_model::objects::{Abilities, Endpoint, is_group};
 use weft_model::reach::Traffic;
 use weft_model::view::View;
+use weft_model::{Proto, command};
 
 use super::fault::Fault;
 use super::parties::{self, Sender};
@@ -51,6 +51,7 @@ pub(super) fn explain(view: &View, request: &WhyRequest) -> Option<Why> {
                 place: None,
                 since: None,
                 repair: None,
+                repair_by: None,
                 rtt_ms: None,
                 steps: vec![Stage::Reach.fine(CLUSTER, format!("members: {members}"))],
                 text,
@@ -90,6 +91,6 @@ fn reached(view: &View, from: &Endpoint, group: IpAddr, traffic: Traffic) -> Res
     }
 
     let to = trace::with_port(first.called().as_str(), traffic);
-    let repair = Some(format!("weft policy allow {} {to}", from.called()));
+    let repair = Some(command!("weft policy allow {} {}", from.called(), to).to_string());
     Err(Fault::Policy { network, repair })
 }

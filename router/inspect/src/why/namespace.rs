@@ -12,7 +12,9 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2};
 use nix::sys::stat::Mode;
 use weft_dns::ResolvConf;
 use weft_kernel::{Host, KernelError, Refusal};
+use weft_model::command;
 use weft_model::objects::{Endpoint, Role, Target, Which};
+use weft_model::shell::ShellCommand;
 
 use super::Tracer;
 use super::fault::Fault;
@@ -29,7 +31,7 @@ pub(super) enum Namespace {
         /// A process in the namespace, if there is one.
         pid: Option<u32>,
         /// Prefix of commands that are to run in the namespace.
-        enter: String,
+        enter: ShellCommand,
     },
 }
 
@@ -48,7 +50,7 @@ impl Namespace {
         let attachment = tracer.containers.lock().find(&which).pop();
         let gone = |why| Fault::NotAttached {
             why,
-            repair: Some(format!("weft detach {}", endpoint.id)),
+            repair: Some(command!("weft detach {}", endpoint.id).to_string()),
         };
         let target = attachment
             .ok_or_else(|| gone("it is not attached here".to_owned()))?
@@ -75,7 +77,7 @@ impl Namespace {
         Ok(Self::Container {
             netns: Arc::new(netns),
             pid,
-            enter: format!("nsenter --net={path}"),
+            enter: command!("nsenter --net={}", path),
         })
     }
 

@@ -111,6 +111,7 @@ impl Stage {
             fault: None,
             since: None,
             repair: None,
+            repair_by: None,
         }
     }
 

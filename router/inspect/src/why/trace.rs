@@ -12,7 +12,7 @@ use weft_model::objects::{
 };
 use weft_model::reach::{Closed, Open, Traffic, reach};
 use weft_model::view::View;
-use weft_model::{NodeId, Proto, ServiceName};
+use weft_model::{NodeId, Proto, ServiceName, command};
 
 use super::external;
 use super::fault::Fault;
@@ -368,7 +368,7 @@ impl Asked<'_> {
                 let place = reached.map_or(CLUSTER.to_owned(), |e| parties::place(view, e));
                 let name = reached.map(|e| e.called().to_string()).unwrap_or_default();
                 let port = port_text(*traffic).unwrap_or_else(|| "PORT".to_owned());
-                let repair = format!("weft service create {name} --port {port}");
+                let repair = command!("weft service create {} --port {}", name, port).to_string();
                 Fault::OtherNetwork { from, to, repair }.at(Stage::Reach, place)
             }
             Closed::Nobody { address } if receiver.is_bound && address == receiver.address => {
@@ -466,12 +466,13 @@ impl Asked<'_> {
             .collect();
 
         let repair = match self.sender {
-            Sender::Outside(ip) => {
-                format!(
-                    "weft service update {name} --publish-from {},{ip}",
-                    listed.join(",")
-                )
-            }
+            Sender::Outside(ip) => command!(
+                "weft service update {} --publish-from {},{}",
+                name,
+                listed.join(","),
+                ip
+            )
+            .to_string(),
             Sender::Endpoint(_) => {
                 format!("connect to the service's name, {name}, instead of its published port")
             }
@@ -519,15 +520,15 @@ fn nobody_behind(view: &View, service: &Service) -> Step {
 
     let name = service.spec.name.clone();
     let labels = service.spec.selector.iter();
-    let labels: String = labels.map(|(k, v)| format!("--label {k}={v} ")).collect();
-    let options = if labels.is_empty() {
-        format!("--name {name} ")
-    } else {
-        labels
+    let run = match labels.len() {
+        0 => command!("weft run --name {}", name),
+        _ => labels.fold(command!("weft run"), |run, (key, value)| {
+            run.arg("--label").arg(format!("{key}={value}"))
+        }),
     };
     let repair = match QualifiedName::in_labels(&service.spec.selector) {
         Some(name) => format!("start {name}, in the project's directory: weft compose up -d"),
-        None => format!("weft run {options}-- COMMAND"),
+        None => run.args(["--", "COMMAND"]).to_string(),
     };
     let fault = Fault::NoBackend {
         service: name,
@@ -569,9 +570,11 @@ fn no_such_port(service: ServiceName, spec: Option<&ServiceSpec>, traffic: Traff
         .map(port_flag)
         .collect();
     let all = ports.iter().cloned().chain(port_text(traffic));
-    let flags: Vec<String> = all.map(|port| format!("--port {port}")).collect();
+    let flags = all.flat_map(|port| ["--port".to_owned(), port]);
     Fault::NoSuchPort {
-        repair: format!("weft service update {service} {}", flags.join(" ")),
+        repair: command!("weft service update {}", service)
+            .args(flags)
+            .to_string(),
         service,
         ports,
     }

@@ -73,6 +73,7 @@ pub(super) fn verdict(question: &Question, mut steps: Vec<Step>, rtt_micros: Opt
         fault: fault.fault,
         since: fault.since,
         repair: fault.repair,
+        repair_by: fault.repair_by,
         rtt_ms: took.map(|took| took.as_secs_f64() * 1000.0),
         text,
         steps,

@@ -3,15 +3,16 @@
 
 use ipnet::IpNet;
 
-use weft_model::Proto;
 use weft_model::layout::HOST_VETH;
 use weft_model::objects::Span;
+use weft_model::shell::ShellCommand;
+use weft_model::{Proto, command};
 
 use super::evaluate::Position;
 use super::openings::Opening;
 use super::table::{Owner, Table, TableFamily};
 use super::{Expression, Packet, Rule, Verdict};
-use crate::warning::{Advice, RESPECT_FIREWALL, trusting};
+use crate::warning::{Advice, trusting};
 
 /// Files from which Debian, Red Hat, Arch and Alpine load rules at boot.
 pub(crate) const IPTABLES_FILES: [&str; 4] = [
@@ -129,7 +130,7 @@ impl Traffic {
     }
 
     /// Returns `None` if no rule of the command `ufw` admits the traffic before this chain's drop.
-    fn ufw(self, table: &Table, chain: &str) -> Option<String> {
+    fn ufw(self, table: &Table, chain: &str) -> Option<ShellCommand> {
         if !follows_ufw(table, chain) {
             return None;
         }
@@ -137,35 +138,39 @@ impl Traffic {
         // The kernel's rules don't show the number that `ufw insert` needs.
         let is_denied = chain.starts_with("ufw-user-") || chain.starts_with("ufw6-user-");
         let allow = if is_denied { "prepend allow" } else { "allow" };
-        Some(match self {
-            Self::Port(proto, port) => format!("ufw {allow} {port}/{proto}"),
+        let rule = match self {
+            Self::Port(proto, port) => format!("{allow} {port}/{proto}"),
             Self::FromContainers(proto, port) => {
-                format!("ufw {allow} in on {HOST_VETH} to any port {port} proto {proto}")
+                format!("{allow} in on {HOST_VETH} to any port {port} proto {proto}")
             }
             Self::Ipv6Clients(ports) => format!(
-                "ufw {allow} from {} to any port {} proto {}",
+                "{allow} from {} to any port {} proto {}",
                 example_network(true),
                 with_colon(ports),
                 ports.proto
             ),
             Self::Published { range, ports, seen } => format!(
-                "ufw route {allow} from {} to {range} port {} proto {}",
+                "route {allow} from {} to {range} port {} proto {}",
                 example_network(range.addr().is_ipv6()),
                 with_colon(seen?),
                 ports.proto
             ),
-            Self::Lan(net, range) => format!("ufw route {allow} from {net} to {range}"),
-            Self::Tunnel(proto, port) => format!("ufw {allow} out {port}/{proto}"),
-            Self::ToCluster(_) => format!("ufw {allow} out on {HOST_VETH}"),
-        })
+            Self::Lan(net, range) => format!("route {allow} from {net} to {range}"),
+            Self::Tunnel(proto, port) => format!("{allow} out {port}/{proto}"),
+            Self::ToCluster(_) => format!("{allow} out on {HOST_VETH}"),
+        };
+        Some(command!("ufw").args(rule.split(' ')))
     }
 
-    fn firewalld(self) -> String {
-        let permanent = |options: &[String]| {
-            let commands = options
+    fn firewalld(self) -> ShellCommand {
+        let permanent = |policy: Option<&str>, options: &[String]| {
+            let policy = policy.map(|name| format!("--policy={name}"));
+            let start = command!("firewall-cmd --permanent").args(policy);
+            options
                 .iter()
-                .map(|option| format!("firewall-cmd --permanent {option} && "));
-            commands.collect::<String>() + "firewall-cmd --reload"
+                .rfold(command!("firewall-cmd --reload"), |rest, option| {
+                    start.clone().arg(option).and(rest)
+                })
         };
         // firewalld filters outgoing and forwarded traffic only in policies. The first command
         // fails if earlier advice has created the policy.
@@ -176,35 +181,35 @@ impl Traffic {
                 format!("--add-ingress-zone={from}"),
                 "--add-egress-zone=ANY".to_owned(),
             ];
-            let options = settings.iter().chain(rules);
-            let options: Vec<_> = options
-                .map(|option| format!("--policy={name} {option}"))
-                .collect();
-            format!(
-                "firewall-cmd --quiet --permanent --new-policy={name} || true; {}",
-                permanent(&options)
+            command!(
+                "firewall-cmd --quiet --permanent --new-policy={} || true",
+                name
             )
+            .then(permanent(Some(&name), &[&settings, rules].concat()))
         };
         let to_cluster = |source: &str, range: IpNet| {
             let version = if range.addr().is_ipv6() { 6 } else { 4 };
             format!(
-                "--add-rich-rule='rule family=ipv{version} {source}destination address={range} \
-                 accept'"
+                "--add-rich-rule=rule family=ipv{version} {source}destination address={range} \
+                 accept"
             )
         };
 
         match self {
-            Self::Port(proto, port) => permanent(&[format!("--add-port={port}/{proto}")]),
+            Self::Port(proto, port) => permanent(None, &[format!("--add-port={port}/{proto}")]),
             Self::FromContainers(..) => trusting(),
-            Self::Ipv6Clients(ports) => permanent(&[format!(
-                "--add-rich-rule='rule family=ipv6 source address={} port port={} \
-                 protocol={} accept'",
-                example_network(true),
-                ports.numbers(),
-                ports.proto
-            )]),
+            Self::Ipv6Clients(ports) => permanent(
+                None,
+                &[format!(
+                    "--add-rich-rule=rule family=ipv6 source address={} port port={} \
+                 protocol={} accept",
+                    example_network(true),
+                    ports.numbers(),
+                    ports.proto
+                )],
+            ),
             // With `StrictForwardPorts`, no rule admits ports that other programs translate.
-            Self::Published { .. } => RESPECT_FIREWALL.to_owned(),
+            Self::Published { .. } => command!("weft up --respect-firewall"),
             Self::Lan(net, range) => policy(
                 "ANY",
                 &[to_cluster(&format!("source address={net} "), range)],
@@ -242,12 +247,12 @@ impl BootFiles {
     }
 
     fn nft(&self, table: &Table, at: &Position, condition: &str) -> Advice {
+        let nft = |rule: &str| command!("nft").args(rule.split(' '));
         let chain = table.full_name(&at.chain);
         if let Some(handle) = at.rule {
             // A file has no handles.
-            return Advice::unsaved(format!(
-                "nft insert rule {chain} position {handle} {condition} accept"
-            ));
+            let rule = format!("insert rule {chain} position {handle} {condition} accept");
+            return Advice::unsaved(nft(&rule));
         }
 
         let rule = format!("add rule {chain} {condition} accept");
@@ -256,8 +261,10 @@ impl BootFiles {
             format!("chain {} ", at.chain),
         ];
         match self.declaring(&NFTABLES_FILES, &declarations) {
-            Some((path, _)) => Advice::saved(format!("nft {rule} && sed -i '$a {rule}' {path}")),
-            None => Advice::unsaved(format!("nft {rule}")),
+            Some((path, _)) => {
+                Advice::saved(nft(&rule).and(command!("sed -i {} {}", format!("$a {rule}"), path)))
+            }
+            None => Advice::unsaved(nft(&rule)),
         }
     }
 
@@ -281,27 +288,30 @@ impl BootFiles {
 
     fn iptables(&self, table: &Table, rules: &[(&Position, String)]) -> Advice {
         let program = match table.name.as_str() {
-            "filter" => table.iptables().to_owned(),
-            name => format!("{} -t {name}", table.iptables()),
+            "filter" => command!("{}", table.iptables()),
+            name => command!("{} -t {}", table.iptables(), name),
         };
         let commands = rules.iter().map(|(at, rule)| {
             let mut chain = table.rules.chains.get(&at.chain).into_iter().flatten();
-            match chain.position(|other| Some(other.handle) == at.rule) {
-                Some(index) => format!("{program} -I {} {} {rule}", at.chain, index + 1),
-                None => format!("{program} -A {} {rule}", at.chain),
-            }
+            let place = match chain.position(|other| Some(other.handle) == at.rule) {
+                Some(index) => program.clone().args(["-I", &at.chain]).arg(index + 1),
+                None => program.clone().args(["-A", &at.chain]),
+            };
+            place.args(rule.split(' '))
         });
-        let commands = commands.collect::<Vec<_>>().join(" && ");
+        let commands = commands
+            .reduce(ShellCommand::and)
+            .unwrap_or_else(|| command!("true"));
 
         match self.save_iptables(table, rules) {
-            Some(save) => Advice::saved(format!("{commands} && {save}")),
+            Some(save) => Advice::saved(commands.and(save)),
             None => Advice::unsaved(commands),
         }
     }
 
     /// Returns the command that adds lines to the saved file. `iptables-save` would replace its
     /// comments, and add the temporary rules of Docker and fail2ban.
-    fn save_iptables(&self, table: &Table, rules: &[(&Position, String)]) -> Option<String> {
+    fn save_iptables(&self, table: &Table, rules: &[(&Position, String)]) -> Option<ShellCommand> {
         let name = &table.name;
         let paths = match table.family {
             TableFamily::Ip6 => IP6TABLES_FILES,
@@ -314,12 +324,13 @@ impl BootFiles {
         let mut commands = Vec::new();
         for (at, rule) in rules {
             let next = saved_line(text, table, at)?;
-            commands.push(format!(
-                "sed -i '/^[*]{name}/,/^COMMIT/s|^{next}|-A {} {rule}\\n&|' {path}",
+            let script = format!(
+                "/^[*]{name}/,/^COMMIT/s|^{next}|-A {} {rule}\\n&|",
                 at.chain
-            ));
+            );
+            commands.push(command!("sed -i {} {}", script, path));
         }
-        Some(commands.join(" && "))
+        commands.into_iter().reduce(ShellCommand::and)
     }
 
     /// Finds the file with these declarations. In any other, the rule would make the loading fail.

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use weft_model::Proto;
 use weft_model::layout::HOST_VETH;
 use weft_model::objects::{HostPorts, Span};
+use weft_model::{Proto, command};
 
 use super::advice::{BootFiles, Traffic};
 use super::evaluate::{Checks, Position};
@@ -207,9 +207,11 @@ impl<'a> Diagnosis<'a> {
 
         for at in &openings.deliberate {
             self.warn(match at.rule {
-                Some(number) if table.is_legacy => legacy(Advice::unsaved(format!(
-                    "{program} -D {} {number}",
-                    at.chain
+                Some(number) if table.is_legacy => legacy(Advice::unsaved(command!(
+                    "{} -D {} {}",
+                    program,
+                    at.chain,
+                    number
                 ))),
                 _ => KernelWarning::ForwardsDropped {
                     chain: table.full_name(&at.chain),

@@ -1,6 +1,6 @@
 use weft_model::Proto;
 use weft_model::objects::Span;
-use weft_model::warning::Remedy;
+use weft_model::warning::Classified;
 
 use super::advice::BootFiles;
 use super::diagnosis::{Diagnosis, FirewallReport};
@@ -341,7 +341,10 @@ fn advice_for_iptables_legacy_keeps_docker_user_in_force() {
 fn advice_for_ufw_names_the_cluster_and_the_container_s_port() {
     let rules = "ufw-user-forward -s 192.0.2.7/32 -j DROP; FORWARD -i eth0 --ctstate NEW -j DROP";
     assert_eq!(
-        report(table("ACCEPT", rules)).warnings[0].remedy().unwrap(),
+        report(table("ACCEPT", rules)).warnings[0]
+            .remedy()
+            .unwrap()
+            .to_string(),
         "ufw route allow from 192.0.2.0/24 to 10.32.0.0/12 port 80 proto tcp"
     );
 }
@@ -356,7 +359,7 @@ fn advice_follows_the_bans_and_saves_no_rule_number() {
     let found = diagnose(table, &publishing("10.47.0.2"), &uplink(), saved);
     let rule = "-o weft0 -m conntrack --ctdir REPLY -j ACCEPT";
     assert_eq!(
-        found.warnings[0].remedy().unwrap(),
+        found.warnings[0].remedy().unwrap().to_string(),
         format!(
             "iptables-legacy -I FORWARD 2 {rule} && sed -i '/^[*]filter/,/^COMMIT/\
              s|^-A FORWARD -i eth. -j DROP$|-A FORWARD {rule}\\n&|' /etc/iptables/rules.v4"
@@ -567,7 +570,7 @@ fn advice_covers_the_closed_part_of_a_range() {
     )
     .notes;
     assert_eq!(
-        notes[0].remedy().unwrap(),
+        notes[0].remedy().unwrap().to_string(),
         "ip6tables -I INPUT 2 -s 2001:db8::/32 -p tcp --dport 8081:8089 -j ACCEPT"
     );
 }
@@ -588,7 +591,8 @@ fn closed_node_ports_are_a_note() {
     };
     let allow = diagnose(table, &needs, &uplink(), "").notes[0]
         .remedy()
-        .unwrap();
+        .unwrap()
+        .to_string();
     assert!(
         allow.starts_with("nft add rule") && allow.contains("30000-32767"),
         "{allow}"

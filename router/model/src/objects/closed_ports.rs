@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::{Application, Service, Span};
+use crate::command;
 use crate::wire;
 
 /// Longest range that the daemon relays with `--respect-firewall`. Each port needs a listener.
@@ -163,9 +164,9 @@ impl fmt::Display for ClosedPorts {
             Obstacle::UnknownProgram => write!(f, "a process that can't be seen from here"),
             Obstacle::Reserved(holder) => write!(
                 f,
-                "it is reserved for {:.36}; to end that there: weft port release {}",
+                "it is reserved for {:.36}; to end that there: {}",
                 holder.to_string(),
-                self.ports.at(self.at.addr())
+                command!("weft port release {}", self.ports.at(self.at.addr()))
             ),
             Obstacle::TooLong => write!(
                 f,

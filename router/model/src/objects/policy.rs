@@ -16,7 +16,8 @@ pub use self::domain::{Domain, DomainError};
 pub use self::selector::{RuleError, Selector, Servers, ServersByPort, read_allow_from};
 use super::Kind;
 use crate::digest::sha256;
-use crate::{Label, NetworkName, NodeName};
+use crate::shell::ShellCommand;
+use crate::{Label, NetworkName, NodeName, command};
 
 /// Label of a container with the clients that it admits, such as `web:5432, tier=job`. The port is
 /// the container's own.
@@ -180,10 +181,8 @@ impl Rule {
     }
 
     /// Returns the command `weft policy VERB` for the rule, ready for a shell.
-    pub fn command(&self, verb: &str) -> String {
-        let from = shell_word(self.from.to_string());
-        let to = shell_word(self.to.to_string());
-        format!("weft policy {verb} {from} {to}")
+    pub fn command(&self, verb: &str) -> ShellCommand {
+        command!("weft policy {} {} {}", verb, self.from, self.to)
     }
 
     fn released_form(&self) -> Option<Self> {
@@ -194,18 +193,6 @@ impl Rule {
                 ports: self.to.ports,
             },
         })
-    }
-}
-
-/// Quotes a text if a shell would interpret it.
-pub fn shell_word(text: String) -> String {
-    let is_plain = text
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "-_.,:/=@".contains(c));
-    if is_plain {
-        text
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
     }
 }
 
@@ -353,7 +340,10 @@ mod tests {
     fn each_listed_port_becomes_a_rule() {
         let to: ServersByPort = "*.example.com:443,53/udp".parse().unwrap();
         let rules = to.rules(&"ci".parse().unwrap());
-        let commands: Vec<String> = rules.iter().map(|rule| rule.command("rm")).collect();
+        let commands: Vec<String> = rules
+            .iter()
+            .map(|rule| rule.command("rm").to_string())
+            .collect();
         let wanted =
             ["443", "53/udp"].map(|port| format!("weft policy rm ci '*.example.com:{port}'"));
         assert_eq!(commands, wanted);

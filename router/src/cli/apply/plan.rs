@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use weft_host::services::objects::Objects;
-use weft_model::NetworkName;
 use weft_model::objects::{
     MAX_ADDRESSES, MulticastSpec, NameSpec, NetworkSpec, NetworkView, PolicyMode, Service,
     ServiceSpec, default_network,
 };
+use weft_model::{NetworkName, command};
 
 use super::export::{addresses_by_name, service_fields};
 use super::file::{ClusterFile, Listed, Name, at};
@@ -20,7 +20,8 @@ use crate::cli::policy::{self, file::PolicyFile};
 #[derive(Debug, thiserror::Error)]
 enum Conflict {
     #[error(
-        "the {1} of network {0} can't change; correct the file, or first run: weft network rm {0}"
+        "the {1} of network {0} can't change; correct the file, or first run: {advice}",
+        advice = command!("weft network rm {}", .0)
     )]
     Fixed(NetworkName, &'static str),
     #[error(

@@ -132,7 +132,11 @@ mod tests {
             file.write(),
             "allow ci *.example.com:80\nallow ci *.example.com:443\nallow a=it's db\n"
         );
-        let commands = Vec::from_iter(file.rules.iter().map(|rule| rule.command("allow")));
+        let commands = Vec::from_iter(
+            file.rules
+                .iter()
+                .map(|rule| rule.command("allow").to_string()),
+        );
         assert_eq!(PolicyFile::parse(&commands.join("\n")).unwrap(), file);
     }
 

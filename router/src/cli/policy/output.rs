@@ -2,11 +2,11 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use weft_model::NetworkName;
 use weft_model::objects::{
     DeclarationRow, Explanation, ModeSpec, PolicyChange, PolicyMode, PolicyView, Rule, RuleRow,
     Suggestions, UnmatchedRow,
 };
+use weft_model::{NetworkName, command};
 
 use super::file::PolicyFile;
 use crate::show;
@@ -23,11 +23,16 @@ pub(super) fn suggested(
     let mut lines = Vec::new();
     if *present != PolicyFile::default() {
         lines.push("# the present policy".to_owned());
-        lines.extend(present.rules.iter().map(|rule| rule.command("allow")));
-        let modes = present.modes.iter();
         lines.extend(
-            modes.map(|ModeSpec { network, mode }| format!("weft policy {mode} {network}")),
+            present
+                .rules
+                .iter()
+                .map(|rule| rule.command("allow").to_string()),
         );
+        let modes = present.modes.iter();
+        lines.extend(modes.map(|ModeSpec { network, mode }| {
+            command!("weft policy {} {}", mode, network).to_string()
+        }));
     }
 
     if let Some(since) = found.since.get(network) {
@@ -128,9 +133,9 @@ pub(super) fn mode_text(set: &ModeSpec) -> String {
     match set.mode {
         PolicyMode::Enforce => format!("network {} refuses what no rule allows", set.network),
         PolicyMode::Watch => format!(
-            "weft records connections in network {0} that no rule allows; to see them: weft \
-             policy suggest {0}",
-            set.network
+            "weft records connections in network {} that no rule allows; to see them: {}",
+            set.network,
+            command!("weft policy suggest {}", set.network)
         ),
         PolicyMode::Off => format!("containers of network {} reach each other", set.network),
     }

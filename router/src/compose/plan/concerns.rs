@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use weft_host::members::plain;
-use weft_host::warning::project::{joined, paused_text, split_text};
-use weft_model::NodeName;
+use weft_host::warning::project::{joined, paused_text, removing, split_text, starting};
 use weft_model::compose::HomesState;
 use weft_model::homes::{HostCopy, SplitVolume, split_volumes};
 use weft_model::objects::{CopyState, REPLICATED_LABEL, ServiceState};
+use weft_model::{NodeName, command};
 
 use super::{Decision, Plan, Planner, Step};
 use crate::compose::constraints::is_global;
@@ -351,8 +351,8 @@ impl fmt::Display for Concern {
             } => write!(
                 f,
                 "{service} starts here without the data of {former}, which is on {host}; if you \
-                 have renamed that service, keep {service} stopped here, and run there: weft \
-                 compose up -d --remove-orphans {service}"
+                 have renamed that service, keep {service} stopped here, and run there: {}",
+                command!("weft compose up -d --remove-orphans").operand(service)
             ),
             Self::SplitVolume { split, .. } => f.write_str(&split_text(split)),
         }
@@ -361,8 +361,8 @@ impl fmt::Display for Concern {
 
 impl Kind {
     fn text(self, service: &str, hosts: &str) -> String {
-        let up = format!("weft compose up -d {service}");
-        let remove = format!("weft compose rm --stop {service}");
+        let up = starting(service);
+        let remove = removing(service);
         match self {
             Self::Beside => format!(
                 "{service} is on {hosts} already, with a volume; the copy here has its own data, \

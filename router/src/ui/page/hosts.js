@@ -3,7 +3,7 @@
 import { el } from './element.js';
 import { list, notice } from './section.js';
 import { allWarnings, warningItem } from './warnings.js';
-import { NONE, command, lasts, milliseconds, name, octets, sign, table, told } from './words.js';
+import { NONE, command, lasts, milliseconds, name, octets, shell, sign, table, told } from './words.js';
 
 export function hostsView(page) {
   const { hosts, failed } = page.cluster;
@@ -37,7 +37,7 @@ function hostTable(hosts) {
       host.sent === undefined ? NONE : `${octets(host.sent)}/s`,
       host.received === undefined ? NONE : `${octets(host.received)}/s`,
       `${host.containers.length}${host.containers.some(({ lost }) => lost) ? ', unreachable' : ''}`,
-      command(host.me ? 'weft doctor' : `weft path ${host.name}`),
+      command(host.me ? 'weft doctor' : shell`weft path ${host.name}`),
     ],
   })), true);
 }

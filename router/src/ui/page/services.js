@@ -2,7 +2,7 @@
 
 import { el } from './element.js';
 import { alert, list, missing } from './section.js';
-import { NONE, command, count, inOrder, lasts, name, portWords, table, told } from './words.js';
+import { NONE, command, count, inOrder, lasts, name, portWords, shell, table, told } from './words.js';
 
 /** Number of ready backends that are shown until the user expands the list. */
 const FEW = 4;
@@ -55,7 +55,7 @@ function serviceCards(services, from, isWhole, counts) {
         service.conflicts?.map((conflict) => el('li', { 'data-key': conflict }, told('warn', conflict))),
         shown.map((backend) => backendLine(backend, counts.get(`${service.name} ${backend.id}`)))),
       hidden > 0 && el('button', { type: 'button', class: 'more', 'data-all': list }, `and ${hidden} more ready ones`),
-      first && from && command(`weft why ${from} ${service.name}:${first.port}${first.proto === 'udp' ? '/udp' : ''}`));
+      first && from && command(shell`weft why ${from} ${service.name}:${first.port}${first.proto === 'udp' ? '/udp' : ''}`));
   });
 }
 

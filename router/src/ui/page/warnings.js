@@ -2,7 +2,7 @@
 
 import { el } from './element.js';
 import { some } from './section.js';
-import { command, sign } from './words.js';
+import { command, shell, sign } from './words.js';
 
 const SEVERITIES = { error: 'bad', warning: 'warn', note: 'plain' };
 const ORDER = ['bad', 'warn', 'plain'];
@@ -32,7 +32,7 @@ export function allWarnings({ cluster, part }) {
   const down = cluster.hosts.filter((host) => host.state === 'down').map((host) => {
     const reported = [...all.values()].filter(({ code, subject }) => code === 'host-down' && subject?.name === host.name);
     reported.forEach(({ text }) => all.delete(text));
-    return { text: `${host.name} is down`, remedy: `weft path ${host.name}`, hosts: [], ...reported[0], kind: 'bad' };
+    return { text: `${host.name} is down`, remedy: shell`weft path ${host.name}`, hosts: [], ...reported[0], kind: 'bad' };
   });
   return [...down, ...all.values()]
     .map((warning) => ({ ...warning, words: [warning.text, warning.code, ...warning.hosts] }))

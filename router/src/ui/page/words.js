@@ -62,6 +62,10 @@ export const told = (kind, ...words) => el('span', { class: `told ${kind}` }, si
 export const command = (text) =>
   el('button', { type: 'button', class: 'command', 'data-copy': text, title: 'Copy this command' }, text);
 
+/** Tag for a command's template, which quotes each value for a shell. */
+export const shell = (constants, ...values) => String.raw(constants, ...values.map(String).map((value) =>
+  (/^[\w./:,@%+-]*$/.test(value) ? value : `\x27${value.replace(/[\x27\\]/g, '\x27\\$&\x27')}\x27`)));
+
 /** Name that filters the page by a click. */
 export const name = (text, label = text) =>
   el('button', { type: 'button', class: 'name', 'data-only': text, title: `Filter by ${text}` }, label);

@@ -146,6 +146,7 @@ fn answers() -> Vec<Json> {
         text: "nothing listens at port 8080".to_owned(),
         fault: (!ok).then(|| "no-listener".to_owned()),
         since: (!ok).then_some(1_800_000_000),
+        repair_by: None,
         repair: (!ok).then(|| "weft run --name web -- CMD".to_owned()),
     };
     let reached = |by: Option<&str>| Reached {

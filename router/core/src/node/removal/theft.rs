@@ -6,8 +6,8 @@ use crate::node::rekeying::members_with_old_secret;
 use crate::node::replica::Replica;
 use crate::node::space::Space;
 use crate::roster::Rights;
-use weft_model::NodeId;
 use weft_model::objects::{Abilities, AfterTheft};
+use weft_model::{NodeId, command};
 
 pub(in crate::node) fn after_theft(
     subject: &NodeId,
@@ -18,7 +18,9 @@ pub(in crate::node) fn after_theft(
     let name = replica.unique_name(subject).to_string();
     if !replica.rights().has(Rights::PUBLISH) {
         return Err(CommandError::conflict(format!(
-            "{name} is removed, but this host was invited without the right to replace the secret; run on an administrator with all rights: weft node rm {subject} --stolen"
+            "{name} is removed, but this host was invited without the right to replace the \
+             secret; run on an administrator with all rights: {}",
+            command!("weft node rm {} --stolen", subject)
         )));
     }
     if replica
@@ -30,8 +32,9 @@ pub(in crate::node) fn after_theft(
         let cause = match older.first() {
             Some(first) => format!(
                 "{} never started or runs a weft before 0.3.0, and may belong to the thief; \
-                 upgrade it, or run: weft node rm {first} --stolen",
-                older.join(", ")
+                 upgrade it, or run: {}",
+                older.join(", "),
+                command!("weft node rm {} --stolen", first)
             ),
             None => "this host can't write it; see: weft status".to_owned(),
         };

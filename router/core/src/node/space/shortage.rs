@@ -11,7 +11,7 @@ use crate::node::peers::Peers;
 use crate::node::replica::Replica;
 use weft_model::objects::size_of;
 use weft_model::waits::Wait;
-use weft_model::{NetworkName, NodeId};
+use weft_model::{NetworkName, NodeId, command};
 
 impl Space {
     /// Error of an attachment for which a network has no free address. `cause` says why other hosts
@@ -67,11 +67,13 @@ impl Space {
                     .map(|(wait, _)| wait.to_string()),
                 (true, true) => Some(format!(
                     "{free} free addresses belong to {owner}, which is down. Start it, or if it \
-                     will never return: weft node rm {owner}"
+                     will never return: {}",
+                    command!("weft node rm {}", owner)
                 )),
                 (false, _) => Some(format!(
                     "{free} free addresses belong to {owner}, which was removed without a \
-                     majority. If it is destroyed: weft node rm {owner} --force"
+                     majority. If it is destroyed: {}",
+                    command!("weft node rm {} --force", owner)
                 )),
             }
         })
@@ -97,7 +99,8 @@ impl Space {
             return format!(
                 "{name} is removed and most of its addresses are free; the rest are free once \
                  these nodes know of the removal: {unheard}. If {name} is destroyed, free them \
-                 now: weft node rm {name} --force"
+                 now: {}",
+                command!("weft node rm {} --force", name)
             );
         }
 
@@ -118,7 +121,8 @@ impl Space {
         format!(
             "{name} is removed and its key is void, but its addresses are still blocked: \
              {reason}. They are free once those nodes are back. If {name} is destroyed, free them \
-             now: weft node rm {name} --force"
+             now: {}",
+            command!("weft node rm {} --force", name)
         )
     }
 

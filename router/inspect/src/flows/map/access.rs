@@ -6,13 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use weft_host::address_owner::called;
 use weft_host::members::plain;
-use weft_model::Proto;
-use weft_model::objects::{
-    Endpoint, POD_NAMESPACE_LABEL, PolicyMode, QualifiedName, Selector, shell_word,
-};
+use weft_model::objects::{Endpoint, POD_NAMESPACE_LABEL, PolicyMode, QualifiedName, Selector};
 use weft_model::reach::{Closed, Open, Traffic, admitted, reach};
 use weft_model::rule_advice::{allowing, service_selector};
 use weft_model::view::View;
+use weft_model::{Proto, command};
 
 use super::boxes::{BoxId, Boxes};
 use super::destination::{Destination, entrance};
@@ -167,7 +165,7 @@ impl Connection<'_> {
             }
         }
 
-        Some(plain(rule.command("allow")))
+        Some(rule.command("allow").to_string())
     }
 
     /// Returns the `weft why` command. It has addresses where a name may mean something else.
@@ -201,11 +199,7 @@ impl Connection<'_> {
         if pair.proto == Proto::Udp {
             to += "/udp";
         }
-        Some(plain(format!(
-            "weft why {} {}",
-            shell_word(from),
-            shell_word(to)
-        )))
+        Some(command!("weft why {} {}", from, to).to_string())
     }
 
     /// Names the service, the published port or the outside address that the connection uses.

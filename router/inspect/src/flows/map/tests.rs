@@ -480,7 +480,10 @@ fn command_allows_no_namesakes_in_other_projects() {
         &format!("app1,{PROJECT_LABEL}=shop:8080"),
     );
     let map = with_rows(&view, rows.clone());
-    assert_eq!(map.arrows[0].allow, [limited.command("allow")].into());
+    assert_eq!(
+        map.arrows[0].allow,
+        [limited.command("allow").to_string()].into()
+    );
 
     view.rules = vec![limited];
     assert_eq!(with_rows(&view, rows).arrows[0].state, ArrowState::Allowed);
@@ -565,7 +568,7 @@ fn programs_of_hosts_need_the_same_rules_when_watched_and_enforced() {
             assert_eq!(arrow(&view, own).state, ArrowState::Allowed);
             let found = arrow(&view, to);
             assert_eq!(found.state, ArrowState::NoRule, "{mode} {to}");
-            assert_eq!(found.allow, [needed.command("allow")].into());
+            assert_eq!(found.allow, [needed.command("allow").to_string()].into());
 
             view.rules.push(needed.clone());
             assert_eq!(arrow(&view, to).rules, [needed.to_string()].into());

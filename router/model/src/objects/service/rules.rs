@@ -10,8 +10,8 @@ use super::{
     Check, CheckError, Choice, MAX_WEIGHT, SchedulingError, Service, ServicePort, ServiceSpec,
     Span, WhenUnready,
 };
-use crate::ErrorKind;
 use crate::{EndpointName, Proto, ServiceName};
+use crate::{ErrorKind, command};
 
 /// Most ports of a service, with a range counted as one: they share two records of 1,000 bytes.
 const MAX_PORTS: usize = 64;
@@ -76,7 +76,10 @@ pub enum ServiceError {
     #[error(transparent)]
     Scheduling(#[from] SchedulingError),
     /// The name is in use.
-    #[error("service \"{0}\" exists already; change it with: weft service update {0}")]
+    #[error(
+        "service \"{0}\" exists already; change it with: {advice}",
+        advice = command!("weft service update {}", .0)
+    )]
     NameTaken(ServiceName),
     /// Another service has the host port.
     #[error("port {port}/{proto} is already published by service \"{service}\"")]
