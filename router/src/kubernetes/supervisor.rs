@@ -282,14 +282,23 @@ impl Supervisor<'_> {
 
     /// Deletes the key of a removed node, so that the next pass joins with a new one.
     async fn forget_removed_node(&self) -> Result<Next> {
-        let obstacle = match self.own_node().await? {
+        let node = self.own_node().await?;
+        // Sandboxes can outlive the pods of a deleted Node. Nobody could delete these.
+        let pods = match &node {
+            Some(node) if daemon::has_containers()? => {
+                nodes::pods(&self.api, &node.id.name).await?
+            }
+            _ => Vec::new(),
+        };
+
+        let obstacle = match node {
             None if self.args.node.is_none() => {
                 "to join again, run in this pod: weft reset".to_owned()
             }
             None => "it joins again when its Node exists".to_owned(),
-            Some(node) if daemon::has_containers()? => format!(
+            Some(_) if !pods.is_empty() => format!(
                 "it joins again when its pods are gone; delete them: {}",
-                listed(&nodes::pods(&self.api, &node.id.name).await?)
+                listed(&pods)
             ),
             Some(_) => {
                 eprintln!("weft: this node was removed from the cluster; joining with a new key");
