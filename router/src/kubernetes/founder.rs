@@ -19,6 +19,8 @@ const API_SERVERS: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpoint
 const OWN_PODS: &str = "labelSelector=app%3Dweft";
 /// Addresses with this many common bits are in one subnet. More say nothing further.
 const SUBNET_BITS: u32 = 24;
+/// The usual size of a cloud's private network.
+const SITE_BITS: u32 = 16;
 
 /// Evidence that other nodes can reach a node. Later variants are stronger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,12 +45,26 @@ pub(super) async fn awaited(
 ) -> Result<Vec<String>, RequestError> {
     let mut better = easier_to_reach(own, nodes, &api_servers(api).await?);
 
-    // By now, each Node that will run weft has a pod, which may take any time to start.
+    // By now, most Nodes that will run weft have a pod, which may take any time to start.
     if !better.is_empty() && waited >= FOUNDING_DELAY {
         let scheduled = nodes_with_weft(api).await?;
-        better.retain(|name| scheduled.contains(name));
+        better.retain(|name| scheduled.contains(name) || would_be_locked_out(name, own, nodes));
     }
     Ok(better)
+}
+
+/// Whether the Node `name` still needs a pod network, and is at another site than the Node `own`.
+fn would_be_locked_out(name: &str, own: &str, nodes: &[Node]) -> bool {
+    let find = |name: &str| nodes.iter().find(|node| node.id.name == name);
+    let sites = |node: &Node| -> BTreeSet<u32> {
+        let addresses = ipv4_addresses(node).into_iter();
+        addresses
+            .map(|ip| ip.to_bits() >> (Ipv4Addr::BITS - SITE_BITS))
+            .collect()
+    };
+    find(name)
+        .zip(find(own))
+        .is_some_and(|(other, own)| !other.is_ready && sites(other).is_disjoint(&sites(own)))
 }
 
 /// Returns the names of the Nodes that rank above the Node `own`.

@@ -97,6 +97,17 @@ async fn node_that_gets_no_pod_of_weft_delays_the_others_only_briefly() {
     assert_eq!(founder(&api, &nodes, &[1], FOUNDING_DELAY).await, Some(1));
 }
 
+#[tokio::test]
+async fn node_behind_nat_waits_for_a_control_plane_that_gets_its_pod_late() {
+    let (api, _account) = mock("10.0.0.1", &["n1"]).await;
+    let mut nodes = nodes_at(&[[10, 0, 0, 1].into(), [192, 168, 1, 7].into()]);
+    assert_eq!(founder(&api, &nodes, &[1], Duration::MAX).await, None);
+
+    // It has another pod network.
+    nodes[0].is_ready = true;
+    assert_eq!(founder(&api, &nodes, &[1], Duration::MAX).await, Some(1));
+}
+
 proptest! {
     #[test]
     fn some_node_always_may_create_the_cluster(

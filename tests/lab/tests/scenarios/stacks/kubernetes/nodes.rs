@@ -11,6 +11,34 @@ use crate::stacks::example;
 const BAN: &str = "node-restriction.kubernetes.io/weft-banned";
 
 #[test]
+fn a_late_control_plane_joins_and_so_does_a_removed_node_with_a_leftover() {
+    let mut cluster = Cluster::with_services("kubernetes-late", "10.96");
+    cluster.add_node(&[]);
+    let home = cluster.lab.nat("home", &cluster.subnet);
+    cluster.add_node_in(&home, &[]);
+    let hidden = &cluster.nodes[1];
+
+    cluster.kubectl(&format!("label node n0 {BAN}=true")).ok();
+    cluster.apply(&example("kubernetes/weft.yaml"));
+    cluster.wait("n1 waits", || {
+        hidden
+            .sh("grep 'cluster: n0;' /run/weft/pods-refused")
+            .is_ok()
+    });
+    assert!(!cluster.lab.becomes_true(30, || !hidden.status().is_null()));
+    cluster.kubectl(&format!("label node n0 {BAN}-")).ok();
+    wait_for_members(&cluster, 2);
+
+    let key = hidden.status()["node"].clone();
+    hidden
+        .sh("ip netns add left; weft attach --netns /run/netns/left --name left")
+        .ok();
+    cluster.nodes[0].sh("weft node rm n1 --force").ok();
+    wait_for_members(&cluster, 2);
+    assert_ne!(hidden.status()["node"], key);
+}
+
+#[test]
 fn members_follow_the_nodes() {
     let manifest = example("kubernetes/weft.yaml");
     let mut cluster = Cluster::with_services("kubernetes-nodes", "10.43");
