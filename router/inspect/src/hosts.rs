@@ -50,6 +50,17 @@ pub enum HostState {
 }
 
 impl HostStatus {
+    /// Drops the commands of another host that must not be offered to a person.
+    #[must_use]
+    pub fn with_checked_remedies(mut self) -> Self {
+        for warning in &mut self.warnings {
+            warning
+                .remedy
+                .take_if(|command| !self.me && !is_harmless(command));
+        }
+        self
+    }
+
     pub fn set_warnings(&mut self, mut warnings: Vec<Warning>) {
         warnings.sort_by_key(|warning| warning.severity);
         self.state = match warnings.first().map(|worst| worst.severity) {
@@ -163,7 +174,7 @@ async fn ask<F: Future<Output = Option<StatusPart>>>(
 fn cleaned(mut warning: Warning) -> Warning {
     clean(&mut warning.code);
     clean(&mut warning.text);
-    warning.remedy = warning.remedy.filter(|command| is_harmless(command));
+    warning.remedy = warning.remedy.map(plain);
     warning
 }
 
@@ -212,24 +223,22 @@ mod tests {
 
     #[test]
     fn another_host_s_remedy_stays_only_if_it_is_harmless() {
-        let honest = to_warning(&DaemonWarning::NodeDrained);
-        assert_eq!(cleaned(honest.clone()), honest);
+        let is_offered = |command: &str, me| {
+            let warning = Warning {
+                remedy: Some(command.to_owned()),
+                ..to_warning(&DaemonWarning::NodeDrained)
+            };
+            let host = HostStatus {
+                me,
+                warnings: vec![warning],
+                ..hosts(1).remove(0).1
+            };
+            host.with_checked_remedies().warnings[0].remedy.is_some()
+        };
 
-        for lie in [
-            "echo MARK",
-            "weft restart; echo MARK",
-            "weft node rm h1",
-            "weft reset",
-        ] {
-            let remedy = Some(lie.to_owned());
-            assert_eq!(
-                cleaned(Warning {
-                    remedy,
-                    ..honest.clone()
-                })
-                .remedy,
-                None
-            );
+        assert!(is_offered("weft node drain --undo", false));
+        for other in ["weft restart; echo MARK", "weft node rm h1", "weft reset"] {
+            assert!(is_offered(other, true) && !is_offered(other, false));
         }
     }
 

@@ -143,7 +143,7 @@ pub fn quoted(text: &str) -> String {
 /// can be invisible, so both become escapes. A shell without `$'...'` still reads only text.
 pub fn shown(text: &str) -> String {
     // In fish, a backslash can end a quotation at another place.
-    let is_visible = |c: char| c == ' ' || c.is_ascii_graphic() || c.is_alphanumeric();
+    let is_visible = |c: char| c.is_ascii_graphic() || c.escape_debug().len() == 1;
     if text.chars().all(is_visible) && !text.contains(r"\'") && !text.ends_with('\\') {
         return quoted(text);
     }

@@ -101,6 +101,11 @@ fn unchecked_text(hosts: &[String]) -> String {
 }
 
 fn text(hosts: &[HostStatus]) -> String {
+    let hosts: Vec<_> = hosts
+        .iter()
+        .cloned()
+        .map(HostStatus::with_checked_remedies)
+        .collect();
     let rows = hosts.iter().map(|host| {
         let state = match host.state {
             HostState::Down => "down",
@@ -122,7 +127,7 @@ fn text(hosts: &[HostStatus]) -> String {
 
     // All hosts report a problem of the cluster, which is shown once.
     let mut reporters = BTreeMap::<_, Vec<&str>>::new();
-    for host in hosts {
+    for host in &hosts {
         for warning in &host.warnings {
             let key = (
                 warning.severity,

@@ -3,6 +3,7 @@
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use weft_inspect::hosts::HostStatus;
 use weft_model::objects::Suggestions;
 
 use crate::client::Client;
@@ -20,13 +21,19 @@ pub(super) enum Part {
 impl Part {
     pub(super) fn read(self, client: &Client) -> anyhow::Result<Value> {
         match self {
-            Self::Warnings => client.get_recent("/v1/status/cluster"),
+            Self::Warnings => warnings(client),
             Self::Map => client.get_recent("/v1/map"),
             Self::Ports => client.get_recent("/v1/ports"),
             Self::Backends => client.get_recent("/v1/backends"),
             Self::Policy => policy(client),
         }
     }
+}
+
+fn warnings(client: &Client) -> anyhow::Result<Value> {
+    let hosts: Vec<HostStatus> = client.get_recent("/v1/status/cluster")?;
+    let checked = hosts.into_iter().map(HostStatus::with_checked_remedies);
+    Ok(json!(checked.collect::<Vec<_>>()))
 }
 
 fn policy(client: &Client) -> anyhow::Result<Value> {

@@ -140,7 +140,10 @@ impl Cluster {
         let text = format!("{} has a long story to tell; ", name(host)).repeat(6);
         let warning =
             json!({"code": "story", "text": text, "severity": "warning", "remedy": "weft doctor"});
-        json!({"name": name(host), "me": host == 0, "state": "warning", "warnings": [warning], "omitted": 0})
+        json!({
+            "name": name(host), "node": format!("n{host}"), "me": host == 0, "state": "warning",
+            "warnings": [warning], "omitted": 0,
+        })
     }
 
     fn node(self, host: usize) -> Value {
