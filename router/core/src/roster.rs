@@ -145,6 +145,8 @@ pub struct Roster {
     unsynced: Option<(NodeId, u32)>,
     has_older_members: bool,
     is_restored: bool,
+    /// A node has knocked that may have joined after the backup. Knocks carry no admission.
+    has_unknown_callers: bool,
     /// X25519 keys that their owners have signed, from the catalog.
     signed_keys: BTreeMap<NodeId, [u8; 32]>,
 }
@@ -544,6 +546,7 @@ impl Roster {
             unsynced: None,
             has_older_members: false,
             is_restored: false,
+            has_unknown_callers: false,
             signed_keys: BTreeMap::new(),
         }
     }
@@ -613,7 +616,7 @@ impl Roster {
             previous,
             &body,
         );
-        self.check_current(me, link.revoked())?;
+        self.check_current()?;
         self.check(&link)?;
 
         let bytes = link.bytes.clone();

@@ -63,8 +63,7 @@ const GOSSIP_AFTER_CHANGE: Duration = Duration::from_millis(500);
 const PUMP_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a node whose peers don't answer waits before it writes.
 const OWN_LOG_WAIT: Duration = Duration::from_secs(30);
-/// How long a restored node that knows no other members waits for those that joined after its
-/// backup. They call it every 5 s.
+/// How long a restored node waits for members that it does not know or reach. They call it every 5 s.
 const UNKNOWN_PEERS_WAIT: Duration = Duration::from_secs(12);
 /// How long to wait for the remaining peers after the first answer.
 const ALL_ANSWER_WAIT: Duration = Duration::from_secs(3);
@@ -161,8 +160,8 @@ pub struct Sync {
     own_target: u64,
     /// Length of the longest own chain of the roster that a peer has shown.
     own_chain: u32,
-    /// Length of the shortest one. A peer that lies can't hide the others' answers by it.
-    min_own_chain: Option<u32>,
+    /// When the first peer showed that chain.
+    own_chain_shown: Option<Now>,
     /// The own log is complete up to `own_target`.
     own_is_known: bool,
     past: Past,
@@ -192,7 +191,7 @@ impl Sync {
             agreed_roster: None,
             own_target: 0,
             own_chain: 0,
-            min_own_chain: None,
+            own_chain_shown: None,
             own_is_known: false,
             past: Past::Unsure,
             settled: BTreeMap::new(),
@@ -225,14 +224,11 @@ impl Sync {
         (has_own_records && enough_answered) || now >= self.ready_by() || is_alone
     }
 
-    /// Whether this node has all of its roster records that some peer has.
-    pub(crate) fn knows_own_chain(&self, roster: &Roster) -> bool {
-        self.min_own_chain
-            .is_some_and(|length| length <= roster.chain_len(&self.me))
-    }
-
-    fn on_own_chain_shown(&mut self, length: u32) {
-        self.min_own_chain = Some(self.min_own_chain.unwrap_or(length).min(length));
+    /// Whether a node that is [ready](Self::ready) has all of its roster records that its peers have.
+    pub(crate) fn knows_own_chain(&self, now: Now, roster: &Roster) -> bool {
+        // After a split, the first peer to answer may be outdated itself.
+        let has_waited = |first| first < self.ready_by() || now.since(first) >= UNKNOWN_PEERS_WAIT;
+        self.own_chain_shown.is_some_and(has_waited) && self.own_chain <= roster.chain_len(&self.me)
     }
 
     /// Sets what the disk has of this node's own records. [`Past::Unsure`] until then.

@@ -84,10 +84,11 @@ impl fmt::Display for Wait {
         match self {
             Wait::RemovalPending(removal) => removal.fmt(f),
             Wait::RestoreUnconfirmed => f.write_str(
-                "this host was restored from a backup, and no other host has answered since, so it \
-                 can't invite or remove hosts. If the cluster's secret was replaced after the \
-                 backup, by a rekey or --stolen, none ever will: restore a later backup, or join \
-                 as a new node after weft reset. If all others are lost: weft token --force",
+                "this host was restored from a backup and has reached no other host since, so it \
+                 can't invite or remove any. Hosts that joined after the backup need some minutes \
+                 to find it. If the cluster's secret was replaced after the backup, by a rekey or \
+                 --stolen, no host will ever answer: restore a later backup, or join as a new node \
+                 after weft reset. If all others are lost: weft token --force",
             ),
             Wait::VotersMissing {
                 owner,

@@ -598,8 +598,9 @@ fn confirm_last_administrator(client: &Client, state_dir: &Path, yes: bool) -> a
     }
 
     eprintln!(
-        "weft: warning: this is the cluster's last administrator, and without it nobody can ever \
-         invite or remove a host. To keep the cluster, first join another one: weft token"
+        "weft: warning: this is the last administrator that the workers can rely on, and without \
+         one nobody can ever invite or remove a host. To keep the cluster, first join another one: \
+         weft token"
     );
     confirm("Leave the workers without an administrator?", yes)
 }

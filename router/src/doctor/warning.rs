@@ -147,7 +147,7 @@ impl fmt::Display for DoctorWarning {
             ),
             DoctorWarning::SingleAdministrator { node } => write!(
                 f,
-                "{node} is the only administrator, and without it nobody can invite or remove \
+                "{node} is the only administrator that the workers can rely on to invite and remove \
                  hosts; invite a second one (weft token), or keep a backup of it (weft backup)"
             ),
             DoctorWarning::Starting { step } => {

@@ -3,10 +3,10 @@
 //! removal ([`super::space`]), or at once if an administrator declares the node destroyed.
 //!
 //! INVARIANT: without an administrator, a member never approves the removal of a node that it saw
-//! running, unless only the removals of dead or stolen nodes wait for that.
+//! running, unless the removal of a stolen worker waits for that.
 
 pub(super) mod ephemeral;
-mod exempt;
+pub(super) mod exempt;
 pub(super) mod lookup;
 pub(super) mod majority;
 mod observed;
@@ -115,6 +115,7 @@ impl Removals {
     pub(super) fn restore(stored: &Stored) -> Self {
         Self {
             observations: Observations::restore(stored),
+            exemptions: Exemptions::restore(stored),
             ..Self::default()
         }
     }
@@ -204,15 +205,22 @@ impl Removals {
         replica: &Replica,
         peers: &Peers,
     ) -> bool {
-        let stolen = replica.catalog.pending_rekeys(by);
-        if waits_only_for(by, replica, |id| stolen.contains(id) || peers.is_down(id)) {
+        // Without exemptions, as in 0.6.0, a single administrator could remove only one worker.
+        let roster = replica.roster();
+        let mut stolen = replica.catalog.pending_rekeys(by);
+        stolen.retain(|id| roster.is_member(id) && roster.is_worker(id));
+        if !stolen.is_empty()
+            && waits_only_for(by, replica, |id| stolen.contains(id) || peers.is_down(id))
+        {
             return true;
         }
 
-        // All removals count. Otherwise each dead node would let a script remove a running one.
-        let mut all = replica.roster().revoked().iter();
-        self.observations.get(removed) == Observed::Down
-            && !all.any(|(id, end)| end.by == *by && self.observations.get(id) == Observed::Running)
+        match self.observations.get(removed) {
+            Observed::Down => true,
+            Observed::Running => false,
+            // All witnesses may have been replaced since, and dead hosts must remain removable.
+            Observed::Unknown => waits_only_for(by, replica, |id| peers.is_down(id)),
+        }
     }
 
     /// Returns a warning, the first time that this node finds that it is no member any more.
@@ -299,6 +307,10 @@ impl Removals {
         subject: &NodeId,
         roster: &Roster,
     ) -> bool {
+        if self.exemptions.is_used() {
+            return false;
+        }
+
         let state = Some((roster.approvals_for(me), roster.revision()));
         if self.waits_at != state && !roster.may_revoke_now(me, subject) {
             self.waits_at = state;

@@ -43,7 +43,7 @@ pub(super) fn all_waits(replica: &Replica, peers: &Peers, space: &Space) -> Vec<
 
     // The other waits would advise commands that this node refuses.
     let is_unanswered = peers.alive().is_empty() && peers.unheard_until().is_none();
-    if is_unanswered && replica.roster().check_current(replica.id(), None).is_err() {
+    if is_unanswered && replica.roster().check_current().is_err() {
         return vec![Wait::RestoreUnconfirmed];
     }
 

@@ -33,7 +33,7 @@ pub enum RosterError {
     )]
     Full,
     #[error(
-        "this host was restored from a backup and has reached no other host since, so a change of \
+        "this host was restored from a backup and is not up to date yet, so a change of \
          the members could divide the cluster; see: weft status. If all others are lost: weft \
          token --force"
     )]

@@ -7,7 +7,6 @@
 use super::{Roster, RosterError};
 use crate::mutation::{self, Mutation};
 use crate::store::{Batch, Stored, Table};
-use weft_model::NodeId;
 
 /// Key of a row without a value, which older versions ignore.
 const ROW: &[u8] = b"restored";
@@ -29,14 +28,9 @@ impl Roster {
         self.is_restored
     }
 
-    /// Fails if a member besides `me` and the one to be `removed` may have such records.
-    pub(crate) fn check_current(
-        &self,
-        me: NodeId,
-        removed: Option<NodeId>,
-    ) -> Result<(), RosterError> {
-        let mut members = self.members().map(|member| member.id);
-        if self.is_restored && members.any(|id| id != me && Some(id) != removed) {
+    /// Fails if another member may have such records.
+    pub(crate) fn check_current(&self) -> Result<(), RosterError> {
+        if self.is_restored && (self.has_unknown_callers || self.members().len() > 1) {
             return Err(RosterError::Restored);
         }
         Ok(())

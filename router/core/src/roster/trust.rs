@@ -254,6 +254,10 @@ impl Trust for Roster {
         None
     }
 
+    fn note_stranger(&mut self, caller: &NodeId) {
+        self.has_unknown_callers |= self.status(caller) == Status::Unknown;
+    }
+
     fn why_no_member(&self, caller: &NodeId, noise: &[u8; 32], chain: &[u8]) -> Option<Vec<u8>> {
         let known = self.verdict.admitted.get(caller);
         if known.is_some_and(|keys| keys.noise == *noise) {

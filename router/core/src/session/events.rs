@@ -58,6 +58,8 @@ pub trait Trust {
     /// Reads such records. Returns the node that they admit, if they are valid and it is a member
     /// now.
     fn learn_chain(&mut self, chain: &[u8]) -> Option<NodeId>;
+    /// Notes a caller that has the cluster's secret, but has shown no valid admission.
+    fn note_stranger(&mut self, _caller: &NodeId) {}
     /// Record that explains to a caller with this Noise key and chain why it is no member: its own
     /// removal, or that of the node that admitted it. `None` for unknown nodes.
     fn why_no_member(&self, caller: &NodeId, noise_key: &[u8; 32], chain: &[u8])

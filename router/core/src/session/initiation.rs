@@ -353,6 +353,7 @@ impl Sessions {
         if trust.noise_key(&node).is_none() {
             let admitted = trust.learn_chain(&arrived.payload.chain);
             if admitted != Some(node) {
+                trust.note_stranger(&node);
                 return Err(DropReason::NotAMember);
             }
         }

@@ -166,11 +166,18 @@ impl NodeRow {
         !self.lacks.iter().any(|right| right == "invite")
     }
 
-    /// Returns the administrator of a cluster whose other members are all workers.
+    /// Returns the administrator on which the workers depend. Others that are down or ephemeral may
+    /// never return.
     pub fn only_administrator(members: &[Self]) -> Option<&Self> {
-        let mut administrators = members.iter().filter(|row| row.may_invite());
+        let is_reliable =
+            |row: &&Self| row.me || (row.liveness != Liveness::Down && !row.ephemeral);
+        let mut administrators = members
+            .iter()
+            .filter(|row| row.may_invite())
+            .filter(is_reliable);
         let first = administrators.next()?;
-        (members.len() > 1 && administrators.next().is_none()).then_some(first)
+        let has_workers = !members.iter().all(Self::may_invite);
+        (has_workers && administrators.next().is_none()).then_some(first)
     }
 }
 

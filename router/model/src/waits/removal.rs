@@ -36,9 +36,9 @@ pub enum PendingCause {
     /// These hosts know no removals without them.
     OlderHosts(Vec<Node>),
     Running,
-    /// The node is down, but so are most others.
-    NoMajority,
-    /// No running host would remain beside the requesting one.
+    /// The node is down, but so are most others, or it was running at the request.
+    Down,
+    /// No other host answers.
     Alone,
 }
 
@@ -53,7 +53,7 @@ impl WaitingRemoval {
         let forced = again.clone().arg("--force");
 
         match (&self.cause, self.others.first()) {
-            (PendingCause::NoMajority, _) => {
+            (PendingCause::Down, _) => {
                 format!("If {node} will never return, run on {by}: {forced}")
             }
             (PendingCause::Alone, _) => format!(

@@ -9,6 +9,7 @@
 
 mod abuse;
 mod addresses;
+mod administrators;
 mod ageing;
 mod apply;
 mod apps;

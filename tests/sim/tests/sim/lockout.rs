@@ -55,7 +55,12 @@ fn dead_hosts_do_not_let_a_script_remove_further_running_ones() {
         for host in 1..=5 {
             let _ = stage.ask(0, rm(host, force));
         }
-        stage.run(MINUTE);
+        for host in [0, 3, 5] {
+            stage.stop(host);
+            stage.run(MINUTE);
+            stage.start(host);
+            stage.run(MINUTE);
+        }
         assert_eq!(stage.cluster.operator(0).peers(), [3, 5]);
         assert_eq!(stage.roster(5).members().len(), 3);
     }
@@ -74,6 +79,20 @@ fn a_script_on_a_host_that_is_cut_off_removes_only_one_host() {
         stage.run(MINUTE);
     }
     assert_eq!(stage.cluster.operator(0).peers(), [2, 3, 4]);
+}
+
+#[test]
+fn a_script_on_the_smaller_side_of_a_split_leaves_running_hosts() {
+    for (force, left) in [(false, vec![1, 2, 3, 4]), (true, vec![1])] {
+        let mut stage = with_workers(5);
+        stage.between(&[0, 1], &[2, 3, 4, 5], Action::Block);
+        stage.run(11 * MINUTE);
+        for host in (1..=5).rev() {
+            let _ = stage.ask(0, rm(host, force));
+        }
+        stage.run(MINUTE);
+        assert_eq!(stage.cluster.operator(0).peers(), left);
+    }
 }
 
 #[test]
@@ -119,6 +138,8 @@ fn a_backup_from_before_the_first_join_waits_for_later_hosts() {
     stage.run(5 * MINUTE);
 
     restore(&mut stage, 0);
+    assert!(stage.invite(0, worker()).unwrap_err().contains("backup"));
+    stage.run(2 * MINUTE);
     stage.cluster.operator(0).check(None, 3).unwrap();
     assert_eq!(stage.roster(1).members().len(), 4);
 }

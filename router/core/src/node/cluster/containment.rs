@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::Cluster;
 use crate::mutation::{self, Mutation};
 use crate::node::io::Output;
+use crate::node::removal::exempt::without_seals;
 use crate::node::replica::Replica;
 use crate::node::space::ownership::{Ownership, Room};
 use crate::roster::Note;
@@ -85,7 +86,7 @@ impl Cluster {
     pub(super) fn restrict_workers(&mut self, now: Now, out: &mut Vec<Output>) {
         if self.replica.roster().restricts_workers()
             || (self.has_workers() && !self.knows_the_present())
-            || self.older_members().next().is_some()
+            || without_seals(&self.replica, &self.peers).next().is_some()
             || mutation::is_on(Mutation::TrustWorkers)
         {
             return;
@@ -103,14 +104,6 @@ impl Cluster {
         self.replica.member_ids().any(|id| roster.is_worker(&id))
     }
 
-    /// Members that have announced an older version. A joining host has announced none yet.
-    fn older_members(&self) -> impl Iterator<Item = NodeId> {
-        let lacking = self.peers.lacking(Abilities::CONTAINMENT, &self.replica);
-        lacking
-            .into_iter()
-            .filter(|id| self.replica.catalog.node(id).is_some())
-    }
-
     /// Warns of older workers that resolve a conflict of grants differently.
     pub(super) fn check_older_workers(&mut self, out: &mut Vec<Output>) {
         let Replica { meta, catalog, .. } = &self.replica;
@@ -121,7 +114,7 @@ impl Cluster {
             return;
         }
 
-        let older: Vec<NodeId> = self.older_members().collect();
+        let older: Vec<NodeId> = without_seals(&self.replica, &self.peers).collect();
         let owners = || Ownership::of(meta, catalog).ring.parts_by_owner();
         if older.is_empty()
             || Ownership::on_older_versions(meta, catalog).parts_by_owner() == owners()
@@ -137,7 +130,7 @@ impl Cluster {
 
     /// Warns of members that went back to a version in which a removal has no effect.
     pub(super) fn check_older_rosters(&mut self, out: &mut Vec<Output>) {
-        let older: Vec<NodeId> = self.older_members().collect();
+        let older: Vec<NodeId> = without_seals(&self.replica, &self.peers).collect();
         if older.is_empty() || !self.replica.roster().needs_seals() {
             return;
         }

@@ -359,7 +359,7 @@ impl Cluster {
     ) -> Result<(), CommandError> {
         let me = self.replica.id();
         let subject = removal.subject;
-        let current = self.replica.roster().check_current(me, Some(subject));
+        let current = self.replica.roster().check_current();
         current.map_err(CommandError::conflict)?;
 
         // A repeated request keeps `--force`.
@@ -380,6 +380,7 @@ impl Cluster {
         if roster.has_revoked(&me, &subject) && !waits {
             return Ok(());
         }
+        self.removals.exemptions.on_request(now, subject);
         self.put(now, &Object::PendingRemoval(removal), Vec::new(), out)
     }
 
@@ -423,6 +424,7 @@ impl Cluster {
                 let _ = self.revoke(now, &subject, out);
             }
             if let Some(seal) = self.replica.roster().seal_of_waiting(&me, &subject) {
+                self.writing.store(self.removals.exemptions.note_use(), out);
                 self.publish_note(now, seal, out);
             }
             if !self.replica.roster().is_member(&subject) {

@@ -32,7 +32,7 @@ impl Cluster {
 
         let roster = self.replica.roster();
         if roster.is_restored()
-            && (self.sync.knows_own_chain(roster) || roster.members().len() == 1)
+            && (self.sync.knows_own_chain(now, roster) || roster.check_current().is_ok())
         {
             self.end_restore(out);
         }

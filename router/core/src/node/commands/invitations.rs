@@ -39,7 +39,7 @@ pub(in crate::node) fn mint_token(
     }
 
     if !request.force {
-        let current = replica.roster().check_current(replica.id(), None);
+        let current = replica.roster().check_current();
         current.map_err(CommandError::conflict)?;
     }
 

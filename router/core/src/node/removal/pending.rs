@@ -7,10 +7,10 @@
 //! or remove it themselves if the requesting member can't. So a mistake on one host removes only
 //! one running node. Dead and stolen nodes don't depend on their help (`exempt.rs`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::exempt::keeps_live_peer;
+use super::exempt::without_seals;
 use super::majority::{live_voters, sees_majority};
 use crate::node::io::CommandError;
 use crate::node::peers::Peers;
@@ -193,7 +193,7 @@ pub(in crate::node) fn still_pending(
             wait @ Wait::RemovalPending(WaitingRemoval {
                 is_stolen: true, ..
             }),
-        ) => CommandError::conflict(format!(
+        ) if replica.rights().has(Rights::PUBLISH) => CommandError::conflict(format!(
             "{name} still has access, and the secret is replaced only after its removal: {wait}"
         )),
         Some(wait) => CommandError::conflict(wait),
@@ -255,7 +255,7 @@ pub(in crate::node) fn removal_waits(replica: &Replica, peers: &Peers) -> Vec<Wa
 }
 
 fn pending_cause(by: &NodeId, subject: &NodeId, replica: &Replica, peers: &Peers) -> PendingCause {
-    let mut older = peers.lacking(Abilities::CONTAINMENT, replica);
+    let mut older: BTreeSet<NodeId> = without_seals(replica, peers).collect();
     older.remove(subject);
     if !peers.understands(by, Abilities::EXEMPT_REMOVALS, replica) {
         older.insert(*by);
@@ -265,9 +265,9 @@ fn pending_cause(by: &NodeId, subject: &NodeId, replica: &Replica, peers: &Peers
         PendingCause::OlderHosts(replica.unique_names(&older))
     } else if !peers.is_down(subject) {
         PendingCause::Running
-    } else if keeps_live_peer(by, replica, peers) {
-        PendingCause::NoMajority
-    } else {
+    } else if peers.alive().is_empty() {
         PendingCause::Alone
+    } else {
+        PendingCause::Down
     }
 }

@@ -18,8 +18,9 @@ pub(in crate::node) fn after_theft(
     let name = replica.unique_name(subject).to_string();
     if !replica.rights().has(Rights::PUBLISH) {
         return Err(CommandError::conflict(format!(
-            "{name} is removed, but this host was invited without the right to replace the \
-             secret; run on an administrator with all rights: {}",
+            "{name} is removed, but this host was invited without the right to replace the secret; \
+             check whom {name} has invited (weft node ls), and run on an administrator with all \
+             rights, if one is left: {}",
             command!("weft node rm {} --stolen", subject)
         )));
     }

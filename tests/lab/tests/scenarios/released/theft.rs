@@ -147,3 +147,37 @@ fn commands_say_that_the_daemon_still_runs_0_5_0() {
         );
     }
 }
+
+#[test]
+fn a_removal_without_approvals_holds_on_0_6_0_and_keeps_0_5_0_out() {
+    let lab = Lab::new("exempt-back");
+    let subnet = lab.subnet("a");
+    let hosts = ["h1", "h2", "h3", "h4"].map(|name| lab.host(name, &subnet));
+    let [h1, h2, ..] = &hosts;
+    h2.install(Release::Sixth);
+    lab.cluster(&hosts);
+    h1.paste("weft node rm h4 && weft node rm h3 --stolen --force")
+        .ok();
+    let before = settled(&lab, &hosts[..2], &[]);
+
+    let older = lab.host("older", &subnet);
+    older.install(Release::Fifth);
+    assert!(
+        older
+            .join_with(&h1.token(&[]))
+            .fails_with(1)
+            .contains("install 0.6.0")
+    );
+
+    h1.paste("weft backup weft.tar && weft down && weft restore weft.tar")
+        .ok();
+    h1.install(Release::Sixth);
+    h1.up(&[]);
+    assert_eq!(settled(&lab, &hosts[..2], &[]), before);
+
+    change_to(h1, Release::Current);
+    change_to(h2, Release::Fifth);
+    lab.wait("h1 warns", 90, || {
+        crate::disks::warning(h1, "members-differ").is_some()
+    });
+}
