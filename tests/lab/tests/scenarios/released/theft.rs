@@ -153,9 +153,12 @@ fn a_removal_without_approvals_holds_on_0_6_0_and_keeps_0_5_0_out() {
     let lab = Lab::new("exempt-back");
     let subnet = lab.subnet("a");
     let hosts = ["h1", "h2", "h3", "h4"].map(|name| lab.host(name, &subnet));
-    let [h1, h2, ..] = &hosts;
+    let [h1, h2, h3, h4] = &hosts;
+    lab.cluster(&[h1.clone(), h3.clone(), h4.clone()]);
+    // An administrator with 0.6.0 would admit the older host.
     h2.install(Release::Sixth);
-    lab.cluster(&hosts);
+    h2.join_with(&h1.token(&["--worker"])).ok();
+    lab.wait_members(&hosts);
     h1.paste("weft node rm h4 && weft node rm h3 --stolen --force")
         .ok();
     let before = settled(&lab, &hosts[..2], &[]);
