@@ -428,6 +428,7 @@ fn the_probes_end_with_the_traffic() {
     let at_rest = |scene: &mut Scene| {
         scene.rate = 0;
         scene.run(700);
+        assert!(scene.is_direct(), "an idle pair needs no detour");
         scene.impair(0, 1, CLEAN);
         scene.run(100)
     };
