@@ -53,6 +53,15 @@ impl ShellCommand {
         self
     }
 
+    /// Adds a flag with a value, which may begin with a hyphen.
+    #[must_use]
+    pub fn option(self, flag: &str, value: &str) -> Self {
+        match value.starts_with('-') {
+            true => self.arg(format!("{flag}={value}")),
+            false => self.args([flag, value]),
+        }
+    }
+
     /// Adds the last argument, so that the program does not take a name such as `-v` for a flag.
     #[must_use]
     pub fn operand(self, value: impl Display) -> Self {
@@ -196,6 +205,11 @@ mod tests {
         let remove = |name| command!("weft compose rm").operand(name).to_string();
         assert_eq!(remove("db"), "weft compose rm db");
         assert_eq!(remove("-v"), "weft compose rm -- -v");
+
+        let labels = command!("weft run")
+            .option("--label", "a=1")
+            .option("--label", "-x=1");
+        assert_eq!(labels.to_string(), "weft run --label a=1 --label=-x=1");
     }
 
     #[test]

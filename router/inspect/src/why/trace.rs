@@ -523,7 +523,7 @@ fn nobody_behind(view: &View, service: &Service) -> Step {
     let run = match labels.len() {
         0 => command!("weft run --name {}", name),
         _ => labels.fold(command!("weft run"), |run, (key, value)| {
-            run.arg("--label").arg(format!("{key}={value}"))
+            run.option("--label", &format!("{key}={value}"))
         }),
     };
     let repair = match QualifiedName::in_labels(&service.spec.selector) {
