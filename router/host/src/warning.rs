@@ -269,6 +269,23 @@ pub fn causes(
     all
 }
 
+/// Drops the warnings about other members if this host was removed, because nobody answers it.
+pub fn drop_effects_of_removal(all: &mut Vec<DaemonWarning>) {
+    use DaemonWarning::{AddressesBlocked, Cluster, CutOff, HostDown};
+
+    if all
+        .iter()
+        .any(|one| matches!(one, Cluster(ClusterWarning::Removed { .. })))
+    {
+        all.retain(|one| {
+            !matches!(
+                one,
+                AddressesBlocked { .. } | CutOff { .. } | HostDown { .. } | DaemonWarning::Wait(_)
+            )
+        });
+    }
+}
+
 fn multicast_ignored(view: &View) -> Option<DaemonWarning> {
     let mut endpoints = view.endpoints.iter();
     if !endpoints.any(|endpoint| endpoint.has_groups()) {

@@ -627,6 +627,9 @@ fn leave_cluster(client: &Client) -> anyhow::Result<()> {
         );
         return Ok(());
     };
+    if status.exclusion().is_some() {
+        return Ok(());
+    }
     if let Some(reason) = reason_to_stay(client, &status) {
         eprintln!(
             "weft: note: {reason}, so it remains a member of the cluster. Unless a copy of it \
@@ -657,10 +660,6 @@ fn reason_to_stay(client: &Client, status: &Status) -> Option<&'static str> {
     };
     if status.warning_details.iter().any(reports_copy) {
         return Some(RUNS_TWICE);
-    }
-    // Nobody answers a former member.
-    if status.exclusion().is_some() {
-        return None;
     }
 
     for _ in 0..STATUS_ATTEMPTS {

@@ -4,7 +4,7 @@ use weft_carrier::Dropped;
 use weft_host::address_owner::node_name;
 use weft_host::reconcile::thread::ReconcileStatus;
 use weft_host::rows;
-use weft_host::warning::{DaemonWarning, causes, to_warning};
+use weft_host::warning::{DaemonWarning, causes, drop_effects_of_removal, to_warning};
 use weft_model::control::{DnsCounters, Starting, Status, Warning};
 use weft_model::objects::Abilities;
 use weft_model::view::View;
@@ -34,6 +34,7 @@ pub(super) fn status(view: &View, setup: &Setup, parts: PartStates) -> Status {
         parts.warnings,
     );
     causes.extend(parts.others);
+    drop_effects_of_removal(&mut causes);
     let warning_details: Vec<Warning> = causes.iter().map(to_warning).collect();
 
     Status {
