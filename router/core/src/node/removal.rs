@@ -173,6 +173,27 @@ impl Removals {
         }
     }
 
+    /// Returns the members to remove now without approvals.
+    pub(super) fn take_exempt(
+        &mut self,
+        now: Now,
+        replica: &Replica,
+        peers: &Peers,
+    ) -> Vec<NodeId> {
+        // A user can be faster than the detection of a failure.
+        for removing in &self.waiting {
+            self.exemptions.on_request(now, removing.subject);
+        }
+        let exempt = self.exemptions.update(now, replica, peers);
+
+        for removing in &mut self.waiting {
+            if let Some(since) = self.exemptions.dead_since(&removing.subject) {
+                removing.deadline = removing.deadline.max(since.plus(TIMEOUT));
+            }
+        }
+        exempt
+    }
+
     /// Notes which of the newly removed nodes are down.
     pub(super) fn classify(
         &mut self,

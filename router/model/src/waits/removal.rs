@@ -45,7 +45,8 @@ pub enum PendingCause {
 impl WaitingRemoval {
     fn advice(&self) -> String {
         let Self { node, by, .. } = self;
-        let stolen = command!("weft node rm {} --stolen", node);
+        // With this flag, a name also means the removed nodes that had it.
+        let stolen = command!("weft node rm {} --stolen", node.id);
         let again = match self.is_stolen {
             true => stolen.clone(),
             false => command!("weft node rm {}", node),
@@ -67,8 +68,8 @@ impl WaitingRemoval {
             ),
             (_, Some(other)) => format!("To remove it now, run on {other}: {again}"),
             (PendingCause::Running, None) => format!(
-                "To remove it now, run on {node}: weft reset. If it is in the wrong hands, run on \
-                 {by}: {stolen}"
+                "{node} is running, so that may never happen. To remove it now, run on {node}: weft \
+                 reset. If it is in the wrong hands, run on {by}: {stolen}"
             ),
             (PendingCause::OlderHosts(_), None) => format!(
                 "No other administrator can do it now: start one, or add one (weft token), and run \

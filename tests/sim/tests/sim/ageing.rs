@@ -385,16 +385,13 @@ fn removals_without_a_majority_do_not_block_forced_ones() {
 }
 
 #[test]
-fn a_new_host_ends_the_wait_for_approvals_of_dead_ones() {
+fn approvals_of_dead_hosts_are_not_needed() {
     let mut cluster = survivors_with_earlier_removals(2..4);
-    let text = refused(&mut cluster, 1, rm(4, true));
-    assert!(text.contains("If that waits too, add a host"), "{text}");
-    cluster.world.act(Action::Wipe(2));
-    cluster.join(2, 0, 30 * SECOND).unwrap();
     for host in 4..7 {
-        done(&mut cluster, 2, rm(host, true));
+        done(&mut cluster, 1, rm(host, true));
     }
-    assert_eq!(view(&mut cluster, 0).members.len(), 3);
+    cluster.world.run_for(SECOND);
+    assert_eq!(view(&mut cluster, 0).members.len(), 2);
 }
 
 #[test]

@@ -46,6 +46,14 @@ fn the_rules_of_0_6_0_lock_an_administrator_out() {
 }
 
 #[test]
+fn one_command_removes_a_host_that_has_just_died() {
+    let mut stage = with_workers(4);
+    stage.ask(0, rm(1, false)).unwrap();
+    stage.stop(2);
+    stage.ask(0, rm(2, false)).unwrap();
+}
+
+#[test]
 fn dead_hosts_do_not_let_a_script_remove_further_running_ones() {
     for force in [false, true] {
         let mut stage = with_workers(5);

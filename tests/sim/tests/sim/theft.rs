@@ -374,7 +374,7 @@ fn a_waiting_theft_names_the_older_host_and_ends_with_its_removal() {
     let mut stage = beside_an_older_host();
     let error = remove_stolen(&mut stage, 0, 3).unwrap_err();
     for part in [
-        "run there: weft node rm host-3 --stolen",
+        &format!("run there: weft node rm {} --stolen", stage.id(3)),
         "older weft: host-2",
     ] {
         assert!(error.contains(part), "{error}");

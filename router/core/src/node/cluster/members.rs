@@ -414,11 +414,7 @@ impl Cluster {
     /// Puts the removals in force that need no approvals.
     fn remove_exempt(&mut self, now: Now, out: &mut Vec<Output>) {
         let me = self.replica.id();
-        for subject in self
-            .removals
-            .exemptions
-            .update(now, &self.replica, &self.peers)
-        {
+        for subject in self.removals.take_exempt(now, &self.replica, &self.peers) {
             if !self.replica.roster().has_revoked(&me, &subject) {
                 // If this node's chain is full, the removal keeps waiting.
                 let _ = self.revoke(now, &subject, out);

@@ -56,14 +56,13 @@ impl Exemptions {
         self.dead_since.entry(subject).or_insert(now);
     }
 
+    pub(super) fn dead_since(&self, subject: &NodeId) -> Option<Now> {
+        self.dead_since.get(subject).copied()
+    }
+
     /// Returns the members to remove now. There are none if an older member would remain, and keep
     /// them.
-    pub(in crate::node) fn update(
-        &mut self,
-        now: Now,
-        replica: &Replica,
-        peers: &Peers,
-    ) -> Vec<NodeId> {
+    pub(super) fn update(&mut self, now: Now, replica: &Replica, peers: &Peers) -> Vec<NodeId> {
         let me = replica.id();
         let pending = replica.catalog.pending_removals(&me);
         let dead = pending.filter(|removal| looks_dead(removal, replica, peers));
