@@ -315,7 +315,8 @@ impl fmt::Display for ClusterWarning {
             ClusterWarning::RosterForked { issuer, index } => write!(
                 f,
                 "{} made two different roster records with number {index}: its key is in two \
-                 places",
+                 places, or it invited hosts from an old disk. Remove it; for the only \
+                 administrator, see backups.md of the manual",
                 issuer.id
             ),
             ClusterWarning::RosterOtherKeys { issuer, subject } => write!(

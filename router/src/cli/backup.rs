@@ -10,6 +10,7 @@ use clap::Args;
 use serde_json::json;
 use weft_host::config::{DEFAULT_FILE, Options};
 use weft_host::system::whole_file;
+use weft_model::control::Status;
 
 use super::environment::Environment;
 use super::{JsonFlag, StateArgs};
@@ -71,6 +72,12 @@ pub(super) fn backup(args: &BackupArgs, client: &Client) -> anyhow::Result<()> {
     }
 
     // The backup is complete, so a failure here is not the command's.
+    if client
+        .get::<Status>("/v1/status")
+        .is_ok_and(|status| status.nodes == 1)
+    {
+        eprintln!("weft: note: this backup knows no other host; replace it when one has joined");
+    }
     let flags: Options = client.get("/v1/asked").unwrap_or_default();
     let configuration = flags.file.as_deref().unwrap_or(Path::new(DEFAULT_FILE));
     if configuration.exists() {

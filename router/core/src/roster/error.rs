@@ -33,9 +33,9 @@ pub enum RosterError {
     )]
     Full,
     #[error(
-        "this host was restored from a backup and is not up to date yet, so a change of \
-         the members could divide the cluster; see: weft status. If all others are lost: weft \
-         token --force"
+        "this host was restored from a backup and is not up to date yet, so this could divide the \
+         cluster; try again in a minute, and see: weft status. If all others are lost: weft token \
+         --force"
     )]
     Restored,
     /// This node lacks the right, or is no member.

@@ -76,6 +76,8 @@ fn a_stolen_host_is_removed_without_its_approval_and_up_says_so_there() {
             .fails_with(1)
             .contains("h1 removed this node")
     );
+    assert_eq!(h3.status()["warnings"].as_array().unwrap().len(), 1);
+    assert!(!h3.weft(&["reset"]).stderr.contains("node rm"));
 
     h2.weft(&["down"]).ok();
     let report = h1.weft(&["node", "rm", "h2", "--stolen", "--force"]).ok();
@@ -122,4 +124,13 @@ fn a_backup_from_before_a_rekey_names_the_cause_and_invites_nobody() {
             .contains("weft token --force")
     );
     h1.token(&["--force"]);
+
+    h1.weft(&["down"]).ok();
+    std::fs::rename(
+        h1.state_dir().join("replaced.redb"),
+        h1.state_dir().join("weft.redb"),
+    )
+    .unwrap();
+    h1.up(&[]);
+    lab.wait_members(&[h1, h2, h3]);
 }

@@ -20,6 +20,11 @@ impl Cluster {
         then: Vec<Then>,
         out: &mut Vec<Output>,
     ) -> Result<(), CommandError> {
+        // The secret would reach the hosts that were removed after a backup.
+        self.replica
+            .roster()
+            .check_current()
+            .map_err(CommandError::conflict)?;
         self.peers.require(Abilities::REKEYING, &self.replica)?;
 
         let time = self.time(now);
