@@ -153,6 +153,7 @@ impl Classified for StackWarning {
 }
 
 impl Display for StackWarning {
+    #[expect(clippy::too_many_lines, reason = "a table with one text per warning")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::LabelIgnored {
