@@ -192,7 +192,7 @@ mod tests {
 
             let texts = all.iter().map(ToString::to_string);
             for text in texts.chain([paused_text(&name, "h1")]) {
-                let quoted = format!(" '{name}'");
+                let quoted = format!("'{name}'");
                 prop_assert!(text.ends_with(&quoted), "{text}");
                 prop_assert!(!text.replace(&quoted, "").contains("MARK"), "{text}");
             }
