@@ -160,8 +160,8 @@ pub struct Sync {
     own_target: u64,
     /// Length of the longest own chain of the roster that a peer has shown.
     own_chain: u32,
-    /// When the first peer showed that chain.
-    own_chain_shown: Option<Now>,
+    /// When each peer first showed that chain to a restored node.
+    own_chain_shown: BTreeMap<NodeId, Now>,
     /// The own log is complete up to `own_target`.
     own_is_known: bool,
     past: Past,
@@ -191,7 +191,7 @@ impl Sync {
             agreed_roster: None,
             own_target: 0,
             own_chain: 0,
-            own_chain_shown: None,
+            own_chain_shown: BTreeMap::new(),
             own_is_known: false,
             past: Past::Unsure,
             settled: BTreeMap::new(),
@@ -226,9 +226,25 @@ impl Sync {
 
     /// Whether a node that is [ready](Self::ready) has all of its roster records that its peers have.
     pub(crate) fn knows_own_chain(&self, now: Now, roster: &Roster) -> bool {
+        // Former members don't count: a removed host answers too, but has only the earlier records.
+        let answers = || {
+            let others = roster.members().filter(|member| member.id != self.me);
+            others.map(|member| self.own_chain_shown.get(&member.id).copied())
+        };
         // After a split, the first peer to answer may be outdated itself.
         let has_waited = |first| first < self.ready_by() || now.since(first) >= UNKNOWN_PEERS_WAIT;
-        self.own_chain_shown.is_some_and(has_waited) && self.own_chain <= roster.chain_len(&self.me)
+        let Some(first) = answers().flatten().min() else {
+            return false;
+        };
+
+        self.own_chain <= roster.chain_len(&self.me)
+            && (has_waited(first) || answers().all(|at| at.is_some()))
+    }
+
+    fn on_own_chain_shown(&mut self, now: Now, peer: NodeId, roster: &Roster) {
+        if roster.is_restored() {
+            self.own_chain_shown.entry(peer).or_insert(now);
+        }
     }
 
     /// Sets what the disk has of this node's own records. [`Past::Unsure`] until then.

@@ -189,6 +189,8 @@ impl Story {
         }
 
         self.stage.between(&[host, new], &peers, Action::Unblock);
+        // As the refusal advises.
+        self.stage.run(Duration::from_secs(60));
         let mut operator = self.stage.cluster.operator(host);
         let agrees =
             operator.until(|o| peers.iter().all(|peer| o.members(*peer) == o.members(host)));

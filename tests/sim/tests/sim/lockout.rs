@@ -153,6 +153,17 @@ fn a_backup_from_before_the_first_join_waits_for_later_hosts() {
 }
 
 #[test]
+fn a_removed_host_does_not_confirm_a_restored_one() {
+    let mut stage = with_workers(2);
+    stage.cluster.world.act(Action::Backup(0));
+    stage.ask(0, rm(1, false)).unwrap();
+    stage.stop(2);
+    restore(&mut stage, 0);
+    stage.run(MINUTE);
+    assert!(stage.invite(0, worker()).unwrap_err().contains("backup"));
+}
+
+#[test]
 fn a_second_restore_undoes_a_mistaken_force() {
     let mut stage = with_workers(1);
     stage.cluster.world.act(Action::Backup(0));
