@@ -326,6 +326,7 @@ impl Fault {
     }
 
     /// Returns a command, or an instruction if no command can fix the fault.
+    #[expect(clippy::too_many_lines, reason = "a table with one arm per fault")]
     fn repair(&self) -> Option<String> {
         match self {
             Fault::NameUnknown { name, nearest } => {
