@@ -246,8 +246,9 @@ fn reservation_is_released_at_one_address() {
     h1.serve_with("near", &words("-p 127.0.0.1:8080:80 -p [::1]:8080:80"))
         .stop();
 
-    warns(&lab, &h1, "weft port release [::1]:8080/tcp");
-    h1.weft(&words("port release [::1]:8080/tcp")).ok();
+    let release = "weft port release '[::1]:8080/tcp'";
+    warns(&lab, &h1, release);
+    h1.paste(release).ok();
     leads_to(&lab, &h1, "[::1]:8080", "far");
     assert_eq!(server(&h1, "tcp", "127.0.0.1:8080"), "");
 }
