@@ -512,7 +512,8 @@ fn neither_advice_nor_replies_void_a_ban_through_a_shared_chain() {
     assert_eq!(wanted(&table), "");
 
     let report = diagnose(table, &publishing("10.47.0.2"), &uplink(), "");
-    let report = Vec::from_iter(report.warnings.iter().map(ToString::to_string)).join("\n");
+    let texts: Vec<_> = report.warnings.iter().map(ToString::to_string).collect();
+    let report = texts.join("\n");
     assert!(report.contains("-I FORWARD 2"), "{report}");
     assert!(!report.contains("mine"), "{report}");
 }
