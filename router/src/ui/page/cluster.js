@@ -2,27 +2,39 @@
 
 import { inOrder, span } from './words.js';
 
+/** @typedef {(key: string, value: number) => number | undefined} Rate Returns the growth of a counter per second. */
+
 /** Packet loss from which on a host is marked as a problem, in percent. */
 const MUCH_LOSS = 5;
+/** @type {Record<api.Liveness, ui.State>} */
 const HOST_STATES = { alive: ['good', 'up'], silent: ['warn', 'silent'], down: ['bad', 'down'] };
+/** @type {Record<api.Condition | 'lost', ui.State>} */
 const BACKEND_STATES = {
   lost: ['bad', 'lost'],
   ready: ['good', 'ready'], starting: ['plain', 'starting'], failing: ['bad', 'failing'], draining: ['rest', 'draining'],
 };
+/** @type {Record<api.Presence, ui.State>} */
 const DEVICE_STATES = {
   connected: ['good', 'connected'], disconnected: ['plain', 'not connected'], revoked: ['bad', 'revoked'], unknown: ['plain', 'connection unknown'],
 };
 const URGENCY = ['bad', 'warn', 'rest', 'plain', 'good'];
 
-/** Counters of the last answer, by host, from which rates are computed. */
+/**
+ * Counters of the last answer, by host, from which rates are computed.
+ * @type {Map<string, number>}
+ */
 let counted = new Map();
 let countedAt = 0;
 
-/** Reads an answer. `events`: all events that the page has. */
+/**
+ * Reads an answer. `events`: all events that the page has.
+ * @type {(look: api.PollReply, events: api.Event[]) => ui.Cluster}
+ */
 export function read(look, events) {
   const now = performance.now();
   const before = { at: countedAt, counted };
   counted = new Map();
+  /** @type {Rate} */
   const rate = (key, value) => {
     counted.set(key, value);
     const known = before.counted.get(key);
@@ -46,14 +58,17 @@ export function read(look, events) {
   };
 }
 
+/** @type {<T extends { kind: ui.Kind, name: string }>(a: T, b: T) => number} */
 const byUrgency = (a, b) => URGENCY.indexOf(a.kind) - URGENCY.indexOf(b.kind) || inOrder(a.name, b.name);
 
+/** @type {(status?: api.Status) => api.Warning[]} */
 function warnings(status) {
   const told = status?.warning_details ?? [];
   // The first release has only texts.
   return told.length ? told : (status?.warnings ?? []).map((text) => ({ code: text, text }));
 }
 
+/** @type {(look: api.PollReply, containers: ui.Container[], events: api.Event[], rate: Rate) => ui.Host[]} */
 function hosts(look, containers, events, rate) {
   const peers = new Map((look.peers ?? []).map((peer) => [peer.node, peer]));
   const own = new Map((look.endpoints ?? []).filter((endpoint) => endpoint.kind === 'host').map(({ node_id: node, ip }) => [node, ip]));
@@ -62,7 +77,7 @@ function hosts(look, containers, events, rate) {
     const peer = peers.get(node.node);
     const path = peer?.paths?.find((way) => way.in_use);
     let [kind, state] = HOST_STATES[node.liveness] ?? ['plain', node.liveness];
-    if (kind === 'good' && path?.loss_percent >= MUCH_LOSS) [kind, state] = ['warn', `${path.loss_percent} % loss`];
+    if (kind === 'good' && path?.loss_percent && path.loss_percent >= MUCH_LOSS) [kind, state] = ['warn', `${path.loss_percent} % loss`];
     if (kind === 'good' && node.draining) [kind, state] = ['rest', 'drained'];
     const inside = here.get(node.node) ?? [];
     const isReached = node.liveness !== 'down' && peer;
@@ -85,9 +100,10 @@ function hosts(look, containers, events, rate) {
       received: peer && rate(`received ${node.node}`, peer.rx_bytes),
       words: [node.name, node.node, own.get(node.node), state, peer?.carrier, peer?.relay, ...(node.host_addrs ?? []), ...inside.flatMap(({ names }) => names)],
     };
-  }).sort((a, b) => byUrgency({ ...a, name: '' }, { ...b, name: '' }) || (b.me - a.me) || inOrder(a.name, b.name));
+  }).sort((a, b) => byUrgency({ ...a, name: '' }, { ...b, name: '' }) || (Number(b.me) - Number(a.me)) || inOrder(a.name, b.name));
 }
 
+/** @type {(peer: api.PeerRow) => string | undefined} */
 function way(peer) {
   if (peer.idle) return 'on demand';
   if (peer.detour) return `${way({ ...peer, detour: undefined })}, because ${peer.detour}`;
@@ -95,13 +111,17 @@ function way(peer) {
   return peer.path ? `${peer.path}${peer.tcp ? ' (TCP)' : ''}` : undefined;
 }
 
-/** Seconds since a host became silent or went down, if this host saw it. */
+/**
+ * Seconds since a host became silent or went down, if this host saw it.
+ * @type {(node: api.NodeRow, events: api.Event[]) => number | undefined}
+ */
 function since(node, events) {
   if (node.liveness === 'alive') return undefined;
   const last = events.findLast((event) => event.fields?.peer === node.name && /^node-(down|suspected|up)$/.test(event.event));
   return last && last.event !== 'node-up' ? (Date.now() - last.time_ms) / 1000 : undefined;
 }
 
+/** @type {(row: api.ServiceRow) => ui.Service} */
 function service(row) {
   const backends = (row.states ?? []).map((backend) => {
     const [kind, state] = BACKEND_STATES[backend.lost ? 'lost' : backend.state] ?? ['plain', backend.state];
@@ -122,12 +142,16 @@ function service(row) {
   };
 }
 
+/** @type {(row: api.DeviceRow) => { kind: ui.Kind, state: string }} */
 function device({ state, handshake_age_secs: age }) {
   const [kind, text] = DEVICE_STATES[state] ?? DEVICE_STATES.unknown;
   return { kind, state: age === null ? text : `${text}, handshake ${span(age)} ago` };
 }
 
-/** A container has the worst state of those for its services. */
+/**
+ * A container has the worst state of those for its services.
+ * @type {(row: api.EndpointRow, services: ui.Service[]) => ui.Container}
+ */
 function container(row, services) {
   const labels = Object.entries(row.labels ?? {}).map(([key, value]) => `${key}=${value}`);
   const name = row.names[0] ?? row.id;
@@ -138,9 +162,13 @@ function container(row, services) {
   return { ...row, kind: worst?.kind ?? 'plain', state: worst?.state, name, words: [row.id, ...row.names, row.ip, row.ip6, row.node, row.network, ...(row.ports ?? []), ...labels] };
 }
 
+/** @type {(row: api.NetworkRow) => api.NetworkRow & ui.Searchable} */
 const network = (row) => ({ ...row, words: [row.name, row.net, row.net6] });
 
-/** Returns a test for the filter's text: every word must occur; quoted ones must match completely. */
+/**
+ * Returns a test for the filter's text: every word must occur; quoted ones must match completely.
+ * @type {(typed: string) => ui.Filter}
+ */
 export function filter(typed) {
   const words = typed.toLowerCase().match(/"[^"]*"?|\S+/g) ?? [];
   return ({ words: texts }) => {

@@ -19,6 +19,7 @@ function takeKey() {
 /**
  * Repeats `step` for as long as the page is open, one at a time. It gets a signal that aborts its requests, and returns the pause
  * after it. Returns a function that begins the next step at once, because the page needs other data.
+ * @type {(step: (signal: AbortSignal) => Promise<number>, failed: (reason: string) => void) => () => void}
  */
 export function repeat(step, failed) {
   let current = new AbortController();
@@ -27,6 +28,7 @@ export function repeat(step, failed) {
     current.abort();
     wake();
   };
+  /** @type {(ms: number) => Promise<void>} */
   const pause = (ms) => new Promise((resolve) => {
     wake = resolve;
     if (ms !== Infinity) setTimeout(resolve, ms);
@@ -41,7 +43,7 @@ export function repeat(step, failed) {
     for (;;) {
       while (document.hidden) await pause(Infinity);
       current = new AbortController();
-      const rest = await step(current.signal).catch((error) => {
+      const rest = await step(current.signal).catch((/** @type {Error} */ error) => {
         if (!current.signal.aborted) failed(error.message);
         return AGAIN_MS;
       });
@@ -51,6 +53,7 @@ export function repeat(step, failed) {
   return hurry;
 }
 
+/** @type {<P extends keyof api.Calls>(path: P, request: api.Calls[P]['request'], signal?: AbortSignal) => Promise<api.Calls[P]['reply']>} */
 export async function ask(path, request, signal) {
   if (!key) throw new Error('The key is missing. Open the complete address that weft ui printed, including the part after #.');
   const answer = await fetch(path, {

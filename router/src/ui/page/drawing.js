@@ -18,6 +18,7 @@ const MIN_SCALE = 0.72;
 const MAX_SCALE = 1.15;
 const CUBE = 'M10 2.500 17 6v8l-7 3.500L3 14V6ZM3 6l7 3.500L17 6M10 9.500v8';
 const GLOBE = 'M10 2.500a7.500 7.500 0 1 0 0 15 7.500 7.500 0 0 0 0-15ZM2.500 10h15M10 2.500c-4 4-4 11 0 15 4-4 4-11 0-15';
+/** @type {ui.Lookup<string>} */
 const ICONS = {
   containers: CUBE,
   group: 'M3 3h6v6H3ZM11 3h6v6h-6ZM3 11h6v6H3ZM11 11h6v6h-6Z',
@@ -30,13 +31,22 @@ const ICONS = {
   servers: GLOBE,
 };
 
-const pen = document.createElement('canvas').getContext('2d');
+const pen = /** @type {CanvasRenderingContext2D} */ (document.createElement('canvas').getContext('2d'));
 const family = getComputedStyle(document.body).fontFamily;
-/** The last request for positions, with its `layout` or `error` once it is answered. */
+/**
+ * The last request for positions, with its `layout` or `error` once it is answered.
+ * @type {{ key?: string, layout?: api.Layout, error?: string }}
+ */
 let latest = {};
-/** The last drawing, which stays while the positions for the next one are computed. */
+/**
+ * The last drawing, which stays while the positions for the next one are computed.
+ * @type {ui.Scene | undefined}
+ */
 let shown;
-/** The selection, filter and group for which the pane was scrolled last. */
+/**
+ * The selection, filter and group for which the pane was scrolled last.
+ * @type {string | undefined}
+ */
 let revealed;
 
 /** Scrolls a large drawing to the selection, or else to a problem or to the outside clients. */
@@ -44,7 +54,7 @@ function reveal() {
   const pane = document.getElementById('pane');
   const first = ['[aria-current]', '.label.refused, .label.failing', '.box.clients', '.box']
     .map((selector) => pane?.querySelector(selector)).find(Boolean);
-  if (!first) return;
+  if (!pane || !first) return;
 
   const [outer, inner] = [pane, first].map((element) => element.getBoundingClientRect());
   if (inner.left < outer.left || inner.right > outer.right || inner.top < outer.top || inner.bottom > outer.bottom) {
@@ -52,12 +62,16 @@ function reveal() {
   }
 }
 
+/** @type {(text: string, font: keyof typeof FONTS) => number} */
 function width(text, font) {
   pen.font = `${FONTS[font]} ${family}`;
   return Math.ceil(pen.measureText(text).width);
 }
 
-/** Shortens a text in the middle, because similar names differ at their ends. */
+/**
+ * Shortens a text in the middle, because similar names differ at their ends.
+ * @type {(text: string, font: keyof typeof FONTS, room: number) => string}
+ */
 function fitted(text, font, room) {
   const letters = [...text];
   let short = text;
@@ -67,16 +81,20 @@ function fitted(text, font, room) {
   return short;
 }
 
+/** @type {(box: ui.Box) => number} */
 const boxWidth = ({ name, kind, text }) => {
   // The second line of the other boxes changes, and must not move anything.
   const isFixed = ['host', 'clients', 'servers', 'unknown'].includes(kind);
   const fixed = width(isFixed ? text : `${kind === 'group' ? '000 of 000' : '0 of 0'} ready`, 'small');
   return Math.min(BOX.maxWidth, Math.max(BOX.minWidth, BOX.text + Math.max(width(name, 'name'), fixed) + BOX.padding + 2));
 };
+/** @type {(line: ui.Line) => number} */
 const labelWidth = ({ ports }) => Math.max(LABEL.minWidth, width(ports, 'port') + LABEL.padding);
 
+/** @type {(graph: ui.Drawn, frames: ui.Frame[], down: boolean) => api.LayoutRequest} */
 function request({ boxes, lines }, frames, down) {
   const position = new Map([...frames, ...boxes].map((box, index) => [box, index]));
+  /** @type {Map<ui.Box['groupId'], number>} */
   const frameOf = new Map(frames.map((frame, index) => [frame.id, index]));
   return {
     down,
@@ -84,18 +102,28 @@ function request({ boxes, lines }, frames, down) {
       ...frames.map(() => ({ size: [BOX.minWidth, BOX.height] })),
       ...boxes.map((box) => ({ size: [boxWidth(box), BOX.height], group: frameOf.get(box.groupId) })),
     ],
-    arrows: lines.map((line) => ({ from: position.get(line.from), to: position.get(line.to), label: [labelWidth(line), LABEL.height] })),
+    arrows: lines.map((line) => ({
+      from: /** @type {number} */ (position.get(line.from)),
+      to: /** @type {number} */ (position.get(line.to)),
+      label: [labelWidth(line), LABEL.height],
+    })),
   };
 }
 
-/** Returns the `picture`, if there is one yet, or an `error`. `selected`: id of a box or line. `room`: width and height of the pane. */
+/**
+ * Returns the `picture`, if there is one yet, or an `error`. `selected`: id of a box or line. `room`: width and height of the pane.
+ * @param {ui.Drawn} graph
+ * @param {{ selected?: string, room: number[], down: boolean, redraw: () => void }} options
+ */
 export function drawing(graph, { selected, room, down, redraw }) {
-  const frames = [...Map.groupBy(graph.boxes.filter((box) => box.groupId), (box) => box.groupId)].map(([id, [{ group }]]) => ({ id, ...group }));
+  const members = /** @type {ui.GroupMember[]} */ (graph.boxes.filter((box) => box.groupId));
+  const frames = [...Map.groupBy(members, (box) => box.groupId)].map(([id, [{ group }]]) => ({ id, ...group }));
   const wanted = request(graph, frames, down);
   const key = JSON.stringify(wanted);
   if (key !== latest.key) {
-    const asked = latest = { key };
-    ask('layout', wanted).then((layout) => { asked.layout = layout; }, (error) => {
+    latest = { key };
+    const asked = latest;
+    ask('layout', wanted).then((layout) => { asked.layout = layout; }, (/** @type {Error} */ error) => {
       asked.error = error.message;
       setTimeout(() => { asked.key = undefined; }, 5000);
     }).then(redraw);
@@ -110,7 +138,9 @@ export function drawing(graph, { selected, room, down, redraw }) {
   return latest.error ? { error: latest.error } : { picture: shown && picture(shown, selected, room), isBusy: !latest.layout };
 }
 
+/** @type {(scene: ui.Scene, selected: string | undefined, room: number[]) => ui.Tag} */
 function picture({ graph, frames, layout }, selected, room) {
+  /** @type {api.Rect[]} */
   const labels = layout.arrows.map((route, index) => {
     const [x, y] = route.label;
     const wide = labelWidth(graph.lines[index]);
@@ -132,9 +162,12 @@ function picture({ graph, frames, layout }, selected, room) {
     graph.boxes.map((box, index) => drawBox(box, layout.boxes[frames.length + index], box.id === selected)));
 }
 
+/** @type {(id: string | undefined) => string} */
 export const arrowAddress = (id) => changed({ arrow: id, box: undefined });
+/** @type {(id: string) => string} */
 const groupAddress = (id) => changed({ group: id, arrow: undefined, box: undefined });
 
+/** @type {(frame: ui.Frame, rect: api.Rect) => ui.Tag} */
 const drawFrame = ({ id, kind, name }, [x, y, wide, high]) =>
   el('g', { 'data-key': `frame ${id}`, class: 'frame', transform: `translate(${x} ${y})` },
     el('rect', { width: wide, height: high, rx: 14 }),
@@ -142,6 +175,7 @@ const drawFrame = ({ id, kind, name }, [x, y, wide, high]) =>
       el('title', {}, `${GROUPS[kind] ?? ''} ${name}`),
       el('text', { x: 16, y: 24, class: 'title' }, fitted(name, 'name', wide - 32))));
 
+/** @type {(box: ui.Box, rect: api.Rect, isSelected: boolean) => ui.Tag} */
 function drawBox(box, [x, y, wide, high], isSelected) {
   const isGroup = box.kind === 'group';
   const room = wide - BOX.text - BOX.padding;
@@ -165,12 +199,16 @@ function drawBox(box, [x, y, wide, high], isSelected) {
   el('text', { x: BOX.text, y: 39 }, fitted(box.text, 'small', room)));
 }
 
-/** Returns the point at this distance from `from` on the way to `to`, at most halfway. */
+/**
+ * Returns the point at this distance from `from` on the way to `to`, at most halfway.
+ * @type {(from: api.Point, to: api.Point, distance: number) => api.Point}
+ */
 function towards(from, to, distance) {
   const share = Math.min(0.5, distance / (Math.hypot(to[0] - from[0], to[1] - from[1]) || 1));
   return [from[0] + (to[0] - from[0]) * share, from[1] + (to[1] - from[1]) * share];
 }
 
+/** @type {(line: ui.Line, points: api.Point[], isSelected: boolean) => ui.Tag} */
 function drawLine(line, points, isSelected) {
   const [before, tip] = points.slice(-2);
   const bends = points.slice(1, -1).map((at, index) => {
@@ -192,6 +230,7 @@ function drawLine(line, points, isSelected) {
   el('path', { class: 'head', d: `M0 0L${-HEAD - 1} -5V5Z`, transform: `translate(${tip}) rotate(${angle})` }));
 }
 
+/** @type {(line: ui.Line, rect: api.Rect, isSelected: boolean) => ui.Tag} */
 const drawLabel = (line, [x, y, wide, high], isSelected) => el('svg:a', {
   'data-key': `label ${line.id}`,
   class: `label ${line.state}`,

@@ -7,6 +7,7 @@ import { moment, sign } from './words.js';
 
 /** Limit for events on the page. `weft events` has more. */
 const MAX_EVENTS = 1000;
+/** @type {ui.Lookup<ui.Kind>} */
 const KINDS = {
   'node-down': 'bad', 'node-suspected': 'warn', 'node-up': 'good', 'node-joined': 'good', 'node-removed': 'plain',
   'backend-failing': 'bad', 'backend-ready': 'good', 'backend-draining': 'rest',
@@ -15,12 +16,20 @@ const KINDS = {
   'service-created': 'plain', 'service-changed': 'plain', 'service-removed': 'plain',
 };
 
+/** @type {api.Event[]} */
 let stored = [];
-/** Last event number of each host, after which the next answer starts. */
+/**
+ * Last event number of each host, after which the next answer starts.
+ * @type {Record<string, number>}
+ */
 export const last = {};
 
-/** Sorts as the daemon does: an event can't be later than its host's next one. */
+/**
+ * Sorts as the daemon does: an event can't be later than its host's next one.
+ * @type {(events: api.Event[]) => api.Event[]}
+ */
 function merge(events) {
+  /** @type {Record<string, number>} */
   const next = {};
   const timed = events.sort((a, b) => b.seq - a.seq).map((event) => {
     next[event.node_id] = Math.min(next[event.node_id] ?? Infinity, event.time_ms);
@@ -29,7 +38,10 @@ function merge(events) {
   return timed.reverse().sort((a, b) => a.time - b.time).map(({ event }) => event);
 }
 
-/** Adds new events, and returns all in the order in which they happened. */
+/**
+ * Adds new events, and returns all in the order in which they happened.
+ * @type {(events: api.Event[]) => api.Event[]}
+ */
 export function add(events) {
   const known = new Set(stored.map((event) => `${event.node_id} ${event.seq}`));
   const fresh = events.filter((event) => !known.has(`${event.node_id} ${event.seq}`));
@@ -38,6 +50,7 @@ export function add(events) {
   return stored;
 }
 
+/** @type {(page: ui.Page<unknown>) => ui.Content} */
 export function eventsView(page) {
   const rows = page.events.map((event) => ({ ...event, words: [event.node, event.event, event.text, ...Object.values(event.fields ?? {})] }));
   const above = [
@@ -47,7 +60,10 @@ export function eventsView(page) {
   return list(page, 'Events', rows.reverse(), eventList, { max: 60, empty: 'No events yet.', above, error: page.cluster.failed.events });
 }
 
-/** Events with other codes are warnings. */
+/**
+ * Events with other codes are warnings.
+ * @type {(events: api.Event[]) => ui.Tag}
+ */
 export const eventList = (events) => el('ol', { class: 'log' }, events.map((event) =>
   el('li', { 'data-key': `${event.node_id} ${event.seq}` },
     sign(KINDS[event.event] ?? 'warn'),

@@ -5,6 +5,7 @@ import { list, notice } from './section.js';
 import { allWarnings, warningItem } from './warnings.js';
 import { NONE, command, lasts, milliseconds, name, octets, shell, sign, table, told } from './words.js';
 
+/** @type {(page: ui.Page<api.HostStatus[]>) => ui.Content} */
 export function hostsView(page) {
   const { hosts, failed } = page.cluster;
   const warnings = allWarnings(page);
@@ -17,6 +18,7 @@ export function hostsView(page) {
   ];
 }
 
+/** @type {(hosts: ui.Host[]) => ui.Tag} */
 export const hostTiles = (hosts) => el('ul', { class: 'tiles' }, hosts.map((host) => {
   const figure = host.kind === 'good' ? host.rtt !== undefined && milliseconds(host.rtt) : host.state;
   return el('li', { 'data-key': host.id, class: host.kind },
@@ -24,6 +26,7 @@ export const hostTiles = (hosts) => el('ul', { class: 'tiles' }, hosts.map((host
       sign(host.kind), el('b', {}, host.name), el('small', {}, host.me && host.kind === 'good' ? 'this host' : figure)));
 }));
 
+/** @type {(hosts: ui.Host[]) => ui.Tag} */
 function hostTable(hosts) {
   const heads = ['Host', 'State', 'Latency', 'Loss', 'Path', 'Sent', 'Received', 'Containers', 'Details'];
   return table('Hosts as seen from this one', heads, hosts.map((host) => ({

@@ -13,7 +13,10 @@ import { portsView } from './ports.js';
 import { servicesView } from './services.js';
 import { moment, told } from './words.js';
 
-/** `part`: data of all hosts that the view needs. `isBrief`: it needs no lists of containers and services. */
+/**
+ * `part`: data of all hosts that the view needs. `isBrief`: it needs no lists of containers and services.
+ * @type {Record<string, ui.MatchedView>}
+ */
 const VIEWS = {
   overview: { title: 'Overview', draw: overview, part: 'warnings' },
   map: { title: 'Map', draw: mapView, part: 'map', isBrief: true, pause: mapPause },
@@ -28,18 +31,32 @@ const WAIT_MS = 4000;
 const PAUSE_MS = 1000;
 const PART_PAUSE_MS = 5000;
 
-const byId = (id) => document.getElementById(id);
+/**
+ * Returns an element of index.html.
+ * @type {(id: 'filter' | 'content' | 'views' | 'live' | 'copied') => HTMLElement}
+ */
+const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
 const narrow = matchMedia('(max-width: 700px)');
-const typed = byId('filter');
-const current = () => VIEWS[view()];
-/** Lists that the user has expanded. */
+const typed = /** @type {HTMLInputElement} */ (byId('filter'));
+const current = () => /** @type {ui.View<api.Part, unknown>} */ (VIEWS[view()]);
+/**
+ * Lists that the user has expanded.
+ * @type {Set<string>}
+ */
 const whole = new Set();
+/** @type {(ui.Cluster & { brief: boolean }) | undefined} */
 let cluster;
+/** @type {api.Event[]} */
 let stored = [];
-/** The latest answer for the current view: its `name`, and `data` or an `error`. */
+/**
+ * The latest answer for the current view: its `name`, and `data` or an `error`.
+ * @type {{ name?: api.Part, data?: unknown, error?: string }}
+ */
 let part = {};
 let answers = 0;
+/** @type {number | undefined} */
 let seenAt;
+/** @type {string | undefined} */
 let problem;
 
 const hurryLook = repeat(async (signal) => {
@@ -75,7 +92,8 @@ function draw() {
   document.title = `${title} · ${cluster?.status?.name ?? ''} · weft`;
 
   const isReady = cluster && (isBrief || !cluster.brief);
-  const page = {
+  /** @type {ui.Page<unknown> | undefined} */
+  const page = cluster && {
     cluster,
     events: stored,
     part: part.name === name ? part : {},
@@ -85,7 +103,7 @@ function draw() {
     isWhole: (list) => whole.has(list),
     redraw: draw,
   };
-  show(byId('content'), el('div', { 'data-key': view(), class: `view ${view()}` }, isReady && content(page)));
+  show(byId('content'), el('div', { 'data-key': view(), class: `view ${view()}` }, isReady && page && content(page)));
 }
 
 /** Shows the views, and whether the page is up to date or the error and what to do. */
@@ -114,6 +132,7 @@ function arrive() {
   draw();
 }
 
+/** @type {(address: string) => void} */
 function go(address) {
   const before = view();
   history.pushState(null, '', address);
@@ -121,6 +140,7 @@ function go(address) {
   if (view() !== before) scrollTo(0, 0);
 }
 
+/** @type {(text: string) => void} */
 function setFilter(text) {
   typed.value = text;
   history.replaceState(null, '', changed({ filter: text }));
@@ -132,17 +152,22 @@ addEventListener('resize', draw);
 typed.addEventListener('input', () => setFilter(typed.value));
 
 document.addEventListener('click', async (event) => {
-  const link = event.target.closest('a[href^="/"]');
+  const target = /** @type {Element} */ (event.target);
+  /** @type {ui.Tag | null} */
+  const link = target.closest('a[href^="/"]');
   // Another tab would not have the key.
   if (link) {
     event.preventDefault();
-    go(link.getAttribute('href'));
-    byId(link.dataset.focus)?.focus();
+    go(/** @type {string} */ (link.getAttribute('href')));
+    if (link.dataset.focus) document.getElementById(link.dataset.focus)?.focus();
     return;
   }
 
-  const meant = event.target.closest('[data-only], [data-all], [data-copy], [data-toggle]');
-  const { only, all, copy, toggle } = meant?.dataset ?? {};
+  /** @type {ui.Tag | null} */
+  const meant = target.closest('[data-only], [data-all], [data-copy], [data-toggle]');
+  if (!meant) return;
+
+  const { only, all, copy, toggle } = meant.dataset;
   if (only) setFilter(typed.value === `"${only}"` ? '' : `"${only}"`);
   if (toggle) go(changed({ [toggle]: parameter(toggle) ? undefined : 'yes' }));
   if (all) {
@@ -154,12 +179,13 @@ document.addEventListener('click', async (event) => {
     await navigator.clipboard.writeText(copy).then(() => {
       byId('copied').textContent = 'Copied';
       setTimeout(() => { byId('copied').textContent = ''; }, 1500);
-    }, () => getSelection().selectAllChildren(meant));
+    }, () => getSelection()?.selectAllChildren(meant));
   }
 });
 
 document.addEventListener('keydown', (event) => {
   if (event.key === 'Escape' && (parameter('arrow') || parameter('box')) && event.target !== typed) {
+    /** @type {ui.Tag | null} */
     const selected = document.querySelector('#drawing [aria-current]');
     go(changed({ arrow: undefined, box: undefined }));
     selected?.focus();

@@ -12,18 +12,26 @@ const MAX_ROWS = 12;
 const MAX_NARROW = 6;
 /** On a narrow screen the arrows point down, unless more boxes than this would make the rows very long. */
 const MAX_DOWN = 20;
+/** @type {Record<api.ArrowState, ui.State>} */
 const STATES = { refused: ['bad', 'Refused'], failing: ['bad', 'Failing'], 'no-rule': ['warn', 'No rule'], allowed: ['good', 'Allowed'] };
+/** @type {ui.Lookup<ui.Kind>} */
 const REPLICAS = { ready: 'good', failing: 'bad', lost: 'bad', draining: 'rest' };
 
+/** @type {(arrow: ui.Arrow | ui.Line) => ui.State} */
 const stateOf = ({ state }) => STATES[state] ?? ['plain', state];
+/** @type {(text: string) => string} */
 const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
 
-/** Large clusters are asked less often, but before their hosts stop measuring. */
+/**
+ * Large clusters are asked less often, but before their hosts stop measuring.
+ * @type {(map: api.Map) => number}
+ */
 export function mapPause(map) {
   const containers = map.boxes.reduce((sum, box) => sum + box.containers.length, 0);
   return Math.min(10_000, Math.max(map.measuring ? 1100 : 2000, containers * 10));
 }
 
+/** @type {(page: ui.Page<api.Map>) => ui.Content} */
 export function mapView(page) {
   const map = page.part.data;
   if (!map) return pending('Map', page.part);
@@ -41,6 +49,7 @@ export function mapView(page) {
   ];
 }
 
+/** @type {(shown: ui.Graph, focus?: string) => ui.Tag} */
 function title({ all }, focus) {
   if (!focus) return el('h2', {}, 'Applications');
   const group = [...all.values()].find((box) => box.groupId === focus)?.group;
@@ -50,10 +59,13 @@ function title({ all }, focus) {
 const legend = () => el('ul', { class: 'legend', 'aria-label': 'Legend' },
   [['allowed', 'connections'], ['no-rule', 'no rule'], ['refused', 'refused or failing']].map(([state, text]) => el('li', { class: state }, text)));
 
+/** @type {(counts: ui.Drawn['omitted']) => ui.Content} */
 const omitted = ({ boxes, lines }) => (boxes > 0 || lines > 0) &&
   alert(`Too many to draw: ${count(boxes, 'box', 'boxes')} and ${count(lines, 'arrow')} are left out. Use the filter, or open a group.`);
 
+/** @type {(page: ui.Page<unknown>, shown: ui.Graph, selected?: string) => ui.Tag} */
 function pane(page, shown, selected) {
+  /** @type {(content: ui.Content, isBusy?: boolean) => ui.Tag} */
   const place = (content, isBusy) => el('div', { id: 'pane', 'aria-busy': isBusy && 'true', tabindex: 0, role: 'group', 'aria-label': 'Drawing; the arrow keys scroll it' }, content);
   if (shown.boxes.length === 0) {
     return place(shown.all.size ? notice('Nothing matches.') : notice('No containers. To start one: ', command('docker run -d --network weft --name web nginx')));
@@ -68,6 +80,7 @@ function pane(page, shown, selected) {
   return place(error ? alert(`The map can't be drawn: ${error}`) : picture, isBusy);
 }
 
+/** @type {<T>(page: ui.Page<unknown>, key: string, all: T[], drawn: (row: T) => ui.Tag) => ui.Content} */
 function rows(page, key, all, drawn) {
   const shown = page.isWhole(key) ? all : all.slice(0, page.isNarrow ? MAX_NARROW : MAX_ROWS);
   return [
@@ -76,16 +89,19 @@ function rows(page, key, all, drawn) {
   ];
 }
 
+/** @type {(page: ui.Page<unknown>, key: string, lines: ui.Line[]) => ui.Content} */
 const lineRows = (page, key, lines) => rows(page, key, lines.toSorted((a, b) => byState(a, b) || inOrder(a.id, b.id)), (line) =>
   el('li', { 'data-key': line.id }, el('a', { href: arrowAddress(line.id), 'data-focus': 'details', class: line.state },
     sign(stateOf(line)[0]), el('span', {}, `${fullName(line.from)} → ${fullName(line.to)}`), el('small', {}, `${line.ports} · ${line.text}`))));
 
+/** @type {(page: ui.Page<unknown>, map: api.Map, shown: ui.Graph) => ui.Content} */
 const summary = (page, map, { allLines }) => [
   el('h2', {}, 'Connections'),
   allLines.length ? lineRows(page, 'arrows', allLines) : notice(map.measuring ? 'Measuring …' : 'None seen in the last minute, while the map was open.'),
   el('p', { class: 'fine' }, sentence(map.unseen)),
 ];
 
+/** @type {(page: ui.Page<unknown>, shown: ui.Graph, id: string) => ui.Content} */
 function selection(page, shown, id) {
   const box = shown.all.get(id);
   // A refused arrow gets another id when a rule allows it.
@@ -96,23 +112,29 @@ function selection(page, shown, id) {
   ];
 }
 
+/** @type {(page: ui.Page<unknown>, shown: ui.Graph, box: ui.Application) => ui.Content} */
 const boxDetails = (page, { allLines }, box) => [
   el('h2', {}, fullName(box)),
-  notice([GROUPS[box.group?.kind] && `${GROUPS[box.group.kind]} ${box.group.name}`, ...box.services.map((name) => `service ${name}`), box.text].filter(Boolean).join(' · ')),
+  notice([box.group && GROUPS[box.group.kind] && `${GROUPS[box.group.kind]} ${box.group.name}`, ...box.services.map((name) => `service ${name}`), box.text].filter(Boolean).join(' · ')),
   rows(page, `replicas ${box.id}`, box.containers, ({ name, host, ip, state }) => el('li', { 'data-key': ip },
     el('div', {}, sign(REPLICAS[state] ?? 'plain'), el('span', {}, name), el('small', {}, `${state} on ${host} · ${ip}`)))),
   el('h3', {}, 'Connections'),
   lineRows(page, `arrows ${box.id}`, allLines.filter(({ from, to }) => from.id === box.id || to.id === box.id)),
 ];
 
+/** @type {(page: ui.Page<unknown>, line: ui.Line) => ui.Content} */
 const lineDetails = (page, line) => [
   el('h2', {}, `${fullName(line.from)} → ${fullName(line.to)}`),
   rows(page, `parts ${line.id}`, line.parts, (arrow) => arrowDetails(arrow, line.from.kind === 'group' || line.to.kind === 'group')),
 ];
 
-/** `isNamed`: the line joins the arrows of several boxes. */
+/**
+ * `isNamed`: the line joins the arrows of several boxes.
+ * @type {(arrow: ui.Arrow, isNamed: boolean) => ui.Tag}
+ */
 function arrowDetails(arrow, isNamed) {
   const [kind, word] = stateOf(arrow);
+  /** @type {(names: string[], otherwise: string) => string} */
   const hosts = (names, otherwise) => names.length ? some(names) : otherwise;
   const hasRates = !isBad(arrow) && arrow.sent_per_sec !== null;
   const isTcp = !isBad(arrow) && arrow.proto === 'tcp';
@@ -132,7 +154,7 @@ function arrowDetails(arrow, isNamed) {
   return el('li', { 'data-key': `${arrow.from} ${arrow.to} ${arrow.port} ${arrow.proto} ${arrow.state}`, class: 'arrow' },
     isNamed && el('h3', {}, `${fullName(arrow.client)} → ${fullName(arrow.server)}`),
     el('p', { class: `verdict ${kind}` }, told(kind, el('b', {}, `${word}: port ${portWords(arrow.port, 1, arrow.proto)}`)), el('span', {}, failure, sentence(arrow.reason))),
-    el('dl', {}, facts.filter(Boolean).map(([term, value]) => [el('dt', {}, term), el('dd', {}, value)])),
+    el('dl', {}, facts.filter((fact) => fact !== false).map(([term, value]) => [el('dt', {}, term), el('dd', {}, value)])),
     arrow.rules.length > 0 && [el('h4', {}, 'Rule'), arrow.rules.map((rule) => el('code', {}, rule))],
     arrow.allow.length > 0 && [el('h4', {}, 'To allow it'), arrow.allow.map(command)],
     arrow.why && [el('h4', {}, 'To check its path'), command(arrow.why)]);

@@ -10,8 +10,10 @@ import { count, sign } from './words.js';
 const MAX = { warnings: 3, hosts: 20, events: 5 };
 const MAX_NARROW = { warnings: 1, hosts: 4, events: 0 };
 
+/** @type {(href: string, text: string) => ui.Tag} */
 const more = (href, text) => el('a', { class: 'more', href }, text);
 
+/** @type {(page: ui.Page<api.HostStatus[]>) => ui.Content} */
 export function overview(page) {
   const { cluster, events, isNarrow } = page;
   const max = isNarrow ? MAX_NARROW : MAX;
@@ -26,6 +28,7 @@ export function overview(page) {
   ];
 }
 
+/** @type {(page: ui.Page<api.HostStatus[]>, max: number) => ui.Tag} */
 function headline(page, max) {
   const { data, error } = page.part;
   const warnings = allWarnings(page);
@@ -39,10 +42,15 @@ function headline(page, max) {
     rest > 0 && more('/hosts', `and ${count(rest, 'more warning')}`));
 }
 
+/** @type {(cluster: ui.Cluster) => ui.Tag} */
 function figures({ hosts, services, containers }) {
-  const worst = (list) => ['bad', 'warn'].find((kind) => list.some((one) => one.kind === kind)) ?? 'good';
+  /** @type {(list: { kind: ui.Kind }[]) => ui.Kind} */
+  const worst = (list) => /** @type {const} */ (['bad', 'warn']).find((kind) => list.some((one) => one.kind === kind)) ?? 'good';
+  /** @type {(list: { kind: ui.Kind }[]) => number} */
   const well = (list) => list.filter((one) => one.kind !== 'bad').length;
+  /** @type {(part: number, list: unknown[]) => string} */
   const of = (part, list) => `${part.toLocaleString('en')} of ${list.length.toLocaleString('en')}`;
+  /** @type {(href: string, kind: ui.Kind | undefined, figure: string, text: string) => ui.Tag} */
   const tile = (href, kind, figure, text) => el('a', { href, class: kind },
     el('b', {}, figure), el('span', {}, kind && sign(kind), ` ${text}`));
   return el('div', { class: 'figures' },

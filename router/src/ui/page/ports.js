@@ -6,6 +6,7 @@ import { NONE, command, name, portWords, table, told } from './words.js';
 
 const TITLE = 'Published ports';
 
+/** @type {(page: ui.Page<api.PortList>) => ui.Content} */
 export function portsView(page) {
   const { data } = page.part;
   if (!data) return pending(TITLE, page.part);
@@ -23,6 +24,7 @@ export function portsView(page) {
   });
 }
 
+/** @type {(rows: (api.PortRow & { port: string })[]) => ui.Tag} */
 const portTable = (rows) => table(TITLE, ['Port', 'Leads to', 'Project', 'Open on', 'Clients', 'Not open on'], rows.map((row) => ({
   key: `${row.port} ${row.leads_to}`,
   cells: [
@@ -35,13 +37,16 @@ const portTable = (rows) => table(TITLE, ['Port', 'Leads to', 'Project', 'Open o
   ],
 })));
 
+/** @type {(names: string[]) => ui.Tag} */
 const hosts = (names) => el('span', { title: names.join(', ') }, some(names, 5));
 
+/** @type {(open: api.OnHost<api.Opening>) => string} */
 function opening({ host, public: isPublic, only_at: addresses = [] }) {
   const details = [...(isPublic ? ['public'] : []), ...addresses];
   return details.length ? `${host} (${details.join(', ')})` : host;
 }
 
+/** @type {(all: api.OnHost<api.Closure>[]) => ui.Content} */
 function closures(all) {
   // Only some hosts are meant to have the address of such a port.
   const reasons = Map.groupBy(all.filter(({ code }) => code !== 'no-address'), ({ reason }) => reason);

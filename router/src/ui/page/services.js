@@ -7,10 +7,12 @@ import { NONE, command, count, inOrder, lasts, name, portWords, shell, table, to
 /** Number of ready backends that are shown until the user expands the list. */
 const FEW = 4;
 
+/** @type {(page: ui.Page<api.ConnectionReport>) => ui.Content} */
 export function servicesView(page) {
   const { services, containers, networks, failed, status } = page.cluster;
   const { data, error } = page.part;
   const counts = new Map(data?.backends.map((row) => [`${row.service} ${row.id}`, row]));
+  /** @type {(shown: ui.Service[]) => ui.Tag} */
   const cards = (shown) => el('div', { class: 'cards' }, serviceCards(shown, status?.name, page.isWhole, counts));
   return [
     list(page, 'Services', services, cards, {
@@ -18,7 +20,7 @@ export function servicesView(page) {
       error: failed.services,
       above: [
         error && alert(`The numbers of connections are missing: ${error}`),
-        data?.omitted > 0 && alert(`The connections of ${count(data.omitted, 'backend')} are shown only by weft service inspect.`),
+        data && data.omitted > 0 && alert(`The connections of ${count(data.omitted, 'backend')} are shown only by weft service inspect.`),
         ...missing('Connections', data?.silent),
       ],
       empty: ['No services. To give several containers one address: ', command('weft service create web --port 80 --publish 8080:80')],
@@ -31,7 +33,13 @@ export function servicesView(page) {
   ];
 }
 
-/** `from`: the host for the `weft why` commands. `counts`: the connections by service and backend. */
+/**
+ * `from`: the host for the `weft why` commands. `counts`: the connections by service and backend.
+ * @param {ui.Service[]} services
+ * @param {string | undefined} from
+ * @param {(list: string) => boolean} isWhole
+ * @param {Map<string, api.BackendConnections>} counts
+ */
 function serviceCards(services, from, isWhole, counts) {
   return services.map((service) => {
     const [first] = service.ports;
@@ -59,11 +67,14 @@ function serviceCards(services, from, isWhole, counts) {
   });
 }
 
+/** @type {(counts: api.BackendConnections) => string} */
 function connections({ open, total, refused }) {
+  /** @type {(value: number) => string} */
   const number = (value) => value.toLocaleString('en');
   return `connections: ${open === null ? 'open unknown' : `${number(open)} open`}, ${number(total)} total, ${number(refused)} refused`;
 }
 
+/** @type {(backend: ui.Backend, counts?: api.BackendConnections) => ui.Tag} */
 function backendLine(backend, counts) {
   const state = `${backend.state}${lasts(backend.for_secs)}`;
   return el('li', { 'data-key': backend.id },
@@ -72,9 +83,11 @@ function backendLine(backend, counts) {
     backend.kind !== 'good' && backend.last_failure && el('p', {}, backend.last_failure));
 }
 
+/** @type {(service: ui.Service) => string} */
 const published = (service) => service.ports.flatMap((port) => port.publish.map((at) =>
   `${at.addr ? `${at.addr}:` : ''}${portWords(at.port, port.count, port.proto)}`)).join(', ');
 
+/** @type {(containers: ui.Container[]) => ui.Tag} */
 function containerTable(containers) {
   const heads = ['Container', 'Health', 'Address', 'Host', 'Network', 'Published ports', 'Other names'];
   return table('Containers on all hosts', heads, containers.map((container) => ({
@@ -86,6 +99,7 @@ function containerTable(containers) {
   })));
 }
 
+/** @type {(networks: api.NetworkRow[]) => ui.Tag} */
 function networkTable(networks) {
   const heads = ['Network', 'IPv4', 'IPv6', 'Attached', 'Addresses in use'];
   return table('Networks', heads, networks.map((network) => ({
