@@ -191,8 +191,12 @@ fn stale_counts_end_in_round_robin() {
     h1.up(&[]);
     let [a, b] = ["a", "b"].map(|name| h1.serve(name, &["web"]));
     let client = h1.serve("client", &[]);
+    // Another client: these connections are older than the service, and so not tracked. A later
+    // one from the same address and port would need a second SYN, which takes a turn.
+    let earlier = h1.serve("earlier", &[]);
+    let mut direct = Pool::inside(&earlier);
+    direct.tcp(&format!("{}:80", a.ip()), 20);
     let mut pool = Pool::inside(&client);
-    pool.tcp(&format!("{}:80", a.ip()), 20);
     let [vip, _] = vips(&service(
         h1,
         "create web --port 80 --scheduler least-connections",
