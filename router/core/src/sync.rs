@@ -29,6 +29,7 @@ mod compare;
 mod forward;
 mod frame;
 mod peer;
+mod restore;
 mod take;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,6 +55,7 @@ pub(crate) use frame::reencode;
 use frame::{Frame, Want, pack};
 pub(crate) use peer::MAX_JOBS;
 use peer::{Job, Peer};
+use restore::ShownRoster;
 
 /// Interval of digests to one random peer without changes.
 const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
@@ -160,8 +162,8 @@ pub struct Sync {
     own_target: u64,
     /// Length of the longest own chain of the roster that a peer has shown.
     own_chain: u32,
-    /// When each peer first showed that chain to a restored node.
-    own_chain_shown: BTreeMap<NodeId, Now>,
+    /// Empty unless this node was restored.
+    shown_rosters: BTreeMap<NodeId, ShownRoster>,
     /// The own log is complete up to `own_target`.
     own_is_known: bool,
     past: Past,
@@ -191,7 +193,7 @@ impl Sync {
             agreed_roster: None,
             own_target: 0,
             own_chain: 0,
-            own_chain_shown: BTreeMap::new(),
+            shown_rosters: BTreeMap::new(),
             own_is_known: false,
             past: Past::Unsure,
             settled: BTreeMap::new(),
@@ -222,29 +224,6 @@ impl Sync {
             && (!roster.is_restored() || waited >= UNKNOWN_PEERS_WAIT);
 
         (has_own_records && enough_answered) || now >= self.ready_by() || is_alone
-    }
-
-    /// Whether a node that is [ready](Self::ready) has all of its roster records that its peers have.
-    pub(crate) fn knows_own_chain(&self, now: Now, roster: &Roster) -> bool {
-        // Former members don't count: a removed host answers too, but has only the earlier records.
-        let answers = || {
-            let others = roster.members().filter(|member| member.id != self.me);
-            others.map(|member| self.own_chain_shown.get(&member.id).copied())
-        };
-        // After a split, the first peer to answer may be outdated itself.
-        let has_waited = |first| first < self.ready_by() || now.since(first) >= UNKNOWN_PEERS_WAIT;
-        let Some(first) = answers().flatten().min() else {
-            return false;
-        };
-
-        self.own_chain <= roster.chain_len(&self.me)
-            && (has_waited(first) || answers().all(|at| at.is_some()))
-    }
-
-    fn on_own_chain_shown(&mut self, now: Now, peer: NodeId, roster: &Roster) {
-        if roster.is_restored() {
-            self.own_chain_shown.entry(peer).or_insert(now);
-        }
     }
 
     /// Sets what the disk has of this node's own records. [`Past::Unsure`] until then.

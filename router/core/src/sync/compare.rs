@@ -41,7 +41,7 @@ impl Sync {
             self.on_own_log_shown(from, stores.catalog.state_of(&self.me).complete, stores);
         }
         if !differs.roster {
-            self.on_own_chain_shown(now, from, stores.roster);
+            self.on_roster_shown(now, from, &[], stores.roster);
         }
 
         if !differs.roster && !differs.catalog {
@@ -143,7 +143,7 @@ impl Sync {
             let theirs = span.entries.iter().find(|(id, _)| *id == self.me);
             let length = theirs.map_or(0, |(_, head)| head.length);
             self.own_chain = self.own_chain.max(length);
-            self.on_own_chain_shown(now, from, stores.roster);
+            self.on_roster_shown(now, from, &span.entries, stores.roster);
         }
 
         let mut wants = Vec::new();
