@@ -392,10 +392,7 @@ impl Cluster {
         }
 
         self.approve_dead_removals(now, out);
-        // A host that was away may not know yet whom the nodes have admitted.
-        if self.has_caught_up() {
-            self.remove_exempt(now, out);
-        }
+        self.remove_exempt(now, out);
         let own: Vec<_> = self
             .replica
             .catalog
@@ -413,8 +410,14 @@ impl Cluster {
 
     /// Puts the removals in force that need no approvals.
     fn remove_exempt(&mut self, now: Now, out: &mut Vec<Output>) {
+        let exempt = self.removals.take_exempt(now, &self.replica, &self.peers);
+        // A host that was away may not know yet whom the nodes have admitted.
+        if !self.has_caught_up() {
+            return;
+        }
+
         let me = self.replica.id();
-        for subject in self.removals.take_exempt(now, &self.replica, &self.peers) {
+        for subject in exempt {
             if !self.replica.roster().has_revoked(&me, &subject) {
                 // If this node's chain is full, the removal keeps waiting.
                 let _ = self.revoke(now, &subject, out);
