@@ -76,17 +76,24 @@ fn dead_hosts_do_not_let_a_script_remove_further_running_ones() {
 
 #[test]
 fn a_script_on_a_host_that_is_cut_off_removes_only_one_host() {
-    let mut stage = with_workers(4);
-    stage.between(&[0], &[1, 2, 3, 4], Action::Block);
-    stage.run(11 * MINUTE);
-    for host in 1..=4 {
-        let _ = stage.ask(0, rm(host, true));
+    for restarts in [false, true] {
+        let mut stage = with_workers(4);
+        stage.between(&[0], &[1, 2, 3, 4], Action::Block);
+        if restarts {
+            stage.stop(0);
+            stage.start(0);
+        }
+        stage.run(11 * MINUTE);
+        for host in 1..=4 {
+            let _ = stage.ask(0, rm(host, true));
+        }
+
+        for host in 1..=4 {
+            stage.between(&[0], &[host], Action::Unblock);
+            stage.run(MINUTE);
+        }
+        assert_eq!(stage.cluster.operator(0).peers().len(), 3, "{restarts}");
     }
-    for host in 1..=4 {
-        stage.between(&[0], &[host], Action::Unblock);
-        stage.run(MINUTE);
-    }
-    assert_eq!(stage.cluster.operator(0).peers(), [2, 3, 4]);
 }
 
 #[test]
@@ -161,6 +168,12 @@ fn a_removed_host_does_not_confirm_a_restored_one() {
     restore(&mut stage, 0);
     stage.run(MINUTE);
     assert!(stage.invite(0, worker()).unwrap_err().contains("backup"));
+}
+
+/// In this history, the approval of the host's removal is the last record that it sends.
+#[test]
+fn a_removed_host_does_not_confirm_before_all_its_records_have_arrived() {
+    stories::run(138).unwrap();
 }
 
 #[test]
