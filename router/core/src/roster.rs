@@ -689,18 +689,19 @@ impl Roster {
     }
 
     fn evaluate(&self) -> Arc<Verdict> {
-        let forked = self.forked();
         memo::share(
-            || self.verdict_key(&forked),
-            || {
-                let chained = self.chains.values().flatten();
-                let links: Links<'_> = chained
-                    .chain(self.valid_loose())
-                    .map(|l| ((l.issuer, l.index), l))
-                    .collect();
-                verdict::judge(&self.founder, &links, &forked)
-            },
+            || self.verdict_key(&self.forked()),
+            || self.verdict_of(self.valid_links()),
         )
+    }
+
+    fn valid_links(&self) -> impl Iterator<Item = &Link> {
+        self.chains.values().flatten().chain(self.valid_loose())
+    }
+
+    fn verdict_of<'a>(&self, links: impl Iterator<Item = &'a Link>) -> Verdict {
+        let links: Links<'_> = links.map(|l| ((l.issuer, l.index), l)).collect();
+        verdict::judge(&self.founder, &links, &self.forked())
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::link::{Approval, Body, Link, Revocation};
-use super::verdict::{self, Links, Verdict};
+use super::verdict::Verdict;
 use super::{Issued, Note, Rights, Roster, RosterError, Tip};
 use crate::identity::Identity;
 use weft_model::NodeId;
@@ -193,10 +193,8 @@ impl Roster {
             return false;
         }
 
-        let all = self.chains.values().flatten().chain(self.valid_loose());
-        let unsealed = all.filter(|link| !matches!(link.body, Body::Note(Note::Seal(_))));
-        let links: Links<'_> = unsealed.map(|l| ((l.issuer, l.index), l)).collect();
-        let older = verdict::judge(&self.founder, &links, &self.forked());
+        let is_seal = |link: &Link| matches!(link.body, Body::Note(Note::Seal(_)));
+        let older = self.verdict_of(self.valid_links().filter(|link| !is_seal(link)));
         older.members.keys().any(|id| !self.is_member(id))
     }
 
@@ -211,14 +209,7 @@ impl Roster {
             body,
         };
 
-        let all = self
-            .chains
-            .values()
-            .flatten()
-            .chain(self.valid_loose())
-            .chain([&unsigned]);
-        let links: Links<'_> = all.map(|l| ((l.issuer, l.index), l)).collect();
-        verdict::judge(&self.founder, &links, &self.forked())
+        self.verdict_of(self.valid_links().chain([&unsigned]))
     }
 
     pub(super) fn tip_of(&self, id: &NodeId) -> Tip {
