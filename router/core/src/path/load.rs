@@ -63,17 +63,29 @@ pub(super) enum Load {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Capacity {
     proven: u64,
-    /// Length of the present period without loss or queue, and its lowest rate.
-    calm: Option<(Duration, u64)>,
+    calm: Option<Calm>,
     lost: u32,
     delayed_since: Option<Now>,
     queued: Option<Now>,
-    /// A rate that made the path bad, and when that was found. A policer drops packets without
-    /// queueing them, so only leaving the path reveals it.
-    limit: Option<(u64, Now)>,
+    limit: Option<Limit>,
     /// Time near that rate without loss or queue. Pauses of the traffic don't restart it.
     against_limit: Duration,
     pub(super) load: Load,
+}
+
+/// The present period without loss or queue.
+#[derive(Clone, Copy, Debug)]
+struct Calm {
+    length: Duration,
+    lowest_rate: u64,
+}
+
+/// A rate that made the path bad. A policer drops packets without queueing them, so only leaving
+/// the path reveals it.
+#[derive(Clone, Copy, Debug)]
+struct Limit {
+    rate: u64,
+    found_at: Now,
 }
 
 impl Capacity {
@@ -111,30 +123,36 @@ impl Capacity {
 
     pub(super) fn set_limit(&mut self, now: Now, rate: u64) {
         if rate > LIGHT {
-            self.limit = Some((rate, now));
+            self.limit = Some(Limit {
+                rate,
+                found_at: now,
+            });
         }
     }
 
     /// Updates [`Self::load`] for the path in use, which has had the whole rate for `carried`.
     pub(super) fn update(&mut self, now: Now, carried: Duration, rate: u64) {
-        let (length, lowest) = self.calm.get_or_insert((Duration::ZERO, rate));
-        *length += carried;
-        *lowest = rate.min(*lowest);
-        if *length >= PROOF {
-            self.proven = self.proven.max(*lowest);
+        let calm = self.calm.get_or_insert(Calm {
+            length: Duration::ZERO,
+            lowest_rate: rate,
+        });
+        calm.length += carried;
+        calm.lowest_rate = rate.min(calm.lowest_rate);
+        if calm.length >= PROOF {
+            self.proven = self.proven.max(calm.lowest_rate);
             self.calm = None;
             self.lost = 0;
         }
 
-        if self.limit.is_some_and(|(limit, _)| rate >= limit / 3 * 2) {
+        if self.limit.is_some_and(|limit| rate >= limit.rate / 3 * 2) {
             self.against_limit += carried;
         }
         let is_refuted = self.against_limit >= PROOF;
         self.limit
-            .take_if(|(_, at)| is_refuted || now.since(*at) >= LIMIT_LASTS);
+            .take_if(|limit| is_refuted || now.since(limit.found_at) >= LIMIT_LASTS);
 
         let is_queued = self.queued.is_some_and(|at| now.since(at) < QUEUE_LASTS);
-        let is_at_limit = self.limit.is_some_and(|(limit, _)| rate >= limit / 2);
+        let is_at_limit = self.limit.is_some_and(|limit| rate >= limit.rate / 2);
         self.load = if is_at_limit {
             Load::AtLimit
         } else if self.is_heavy(rate) && is_queued {

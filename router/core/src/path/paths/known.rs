@@ -49,8 +49,8 @@ pub(super) struct Known {
     /// Shortest round trips of the current and the previous group. Longer ones say more about the
     /// load of the hosts than about the path.
     pub(super) shortest: [Option<Duration>; 2],
-    /// Start of the current group, and the number of samples before it.
-    group: (Now, u32),
+    group_start: Now,
+    samples_before_group: u32,
     latest: Duration,
     /// Loss in percent in the last trial, if that found no better path.
     pub(super) shared_loss: Option<u8>,
@@ -69,8 +69,8 @@ pub(super) struct Known {
     pub(super) last_loss: Option<Now>,
     /// When its silence forced a change, unless it has answered since.
     pub(super) left: Option<Now>,
-    /// Number of recent outages, and the time of the last one.
-    outages: (u32, Now),
+    recent_outages: u32,
+    last_outage: Now,
     /// Present while the path is avoided.
     pub(super) probation: Option<Probation>,
 }
@@ -89,13 +89,15 @@ impl Known {
             missed: 0,
             history: History::default(),
             mtu: super::super::initial_mtu(path),
-            group: (Now::default(), 0),
+            group_start: Now::default(),
+            samples_before_group: 0,
             latest: Duration::MAX,
             shared_loss: None,
             capacity: Capacity::default(),
             last_loss: None,
             left: None,
-            outages: (0, Now::default()),
+            recent_outages: 0,
+            last_outage: Now::default(),
             probation: None,
         }
     }
@@ -132,14 +134,12 @@ impl Known {
             return false;
         }
 
-        let (count, last) = self.outages;
-        let earlier = if now.since(last) < OUTAGE_GAP {
-            count
-        } else {
-            0
-        };
-        self.outages = (earlier + 1, now);
-        earlier + 1 >= MAX_OUTAGES
+        if now.since(self.last_outage) >= OUTAGE_GAP {
+            self.recent_outages = 0;
+        }
+        self.recent_outages += 1;
+        self.last_outage = now;
+        self.recent_outages >= MAX_OUTAGES
     }
 
     pub(super) fn on_answer(&mut self, now: Now, rtt: Duration) {
@@ -150,15 +150,17 @@ impl Known {
         self.minimum = self.minimum.min(rtt);
 
         // The pair's own queue must not become the path's round trip.
-        let (since, earlier) = self.group;
         let time = match self.capacity.load {
             Load::Light => GROUP_TIME,
             Load::Queued => QUEUED_GROUP_TIME,
             Load::AtLimit => Duration::MAX,
         };
-        if self.samples - earlier >= GROUP_SIZE && now.since(since) >= time {
+        if self.samples - self.samples_before_group >= GROUP_SIZE
+            && now.since(self.group_start) >= time
+        {
             self.shortest = [None, self.shortest[0]];
-            self.group = (now, self.samples);
+            self.group_start = now;
+            self.samples_before_group = self.samples;
         }
         let current = &mut self.shortest[0];
         *current = Some(current.map_or(rtt, |shortest| shortest.min(rtt)));
