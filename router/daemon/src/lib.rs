@@ -38,7 +38,7 @@ use weft_kernel::{Host, WeftNetns};
 use lifecycle::stop::Stop;
 
 pub use lifecycle::backup::{restore as restore_backup, restored_options};
-pub use lifecycle::saved_node::{SavedNode, is_last_administrator, member_since};
+pub use lifecycle::saved_node::{SavedNode, is_last_administrator, is_removed, member_since};
 pub use lifecycle::stop::{forget, remove_leftovers, weft_netns_of};
 pub use lifecycle::{examine_range, examine_state, other_cluster, run};
 

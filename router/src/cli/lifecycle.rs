@@ -575,7 +575,7 @@ pub(super) fn reset(environment: &Environment, args: &DownArgs) -> anyhow::Resul
     confirm_last_administrator(&client, &state_dir, args.yes)?;
     confirm_disconnect(&client, "permanently", args.yes)?;
 
-    leave_cluster(&client)?;
+    leave_cluster(&client, &state_dir)?;
     take_down(&client, &state_dir, &run_dir, "")?;
 
     // After a reset, the service waits for the next `weft up`.
@@ -619,8 +619,11 @@ fn note_projects(client: &Client) {
 
 /// Removes this node from the cluster. If that fails, this host is reset all the same, and the node
 /// can be removed from another one later.
-fn leave_cluster(client: &Client) -> anyhow::Result<()> {
+fn leave_cluster(client: &Client, state_dir: &Path) -> anyhow::Result<()> {
     let Some(status) = daemon_status(client)? else {
+        if weft_daemon::is_removed(state_dir).unwrap_or(false) {
+            return Ok(());
+        }
         eprintln!(
             "weft: note: weft is not running, so this node remains a member of the cluster. \
              Unless a copy of it runs elsewhere, remove it from another node: weft node rm"

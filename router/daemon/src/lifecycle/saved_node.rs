@@ -6,7 +6,9 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result};
 use weft_core::node;
+use weft_core::store::Stored;
 use weft_host::store::database;
+use weft_model::NodeId;
 
 use super::membership::MEMBER;
 use super::state::{self, DATABASE, IDENTITY, StateDir, parse_identity};
@@ -46,9 +48,18 @@ impl SavedNode {
 
 /// Whether the saved node is the only administrator of other hosts. Changes no file.
 pub fn is_last_administrator(state_dir: &Path) -> Result<bool> {
+    holds(state_dir, node::is_last_administrator)
+}
+
+/// Whether the saved node has learned of its removal. Changes no file.
+pub fn is_removed(state_dir: &Path) -> Result<bool> {
+    holds(state_dir, node::is_removed)
+}
+
+fn holds(state_dir: &Path, condition: fn(&Stored, &NodeId) -> bool) -> Result<bool> {
     let identity = parse_identity(&fs::read(state_dir.join(IDENTITY))?).context("damaged key")?;
     let stored = database::from_bytes(&fs::read(state_dir.join(DATABASE))?)?;
-    Ok(node::is_last_administrator(&stored, &identity.id()))
+    Ok(condition(&stored, &identity.id()))
 }
 
 /// Returns when this host created or joined its cluster.

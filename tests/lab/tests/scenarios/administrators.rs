@@ -86,6 +86,24 @@ fn a_stolen_host_is_removed_without_its_approval_and_up_says_so_there() {
 }
 
 #[test]
+fn the_reset_of_a_stopped_host_advises_a_removal_only_for_a_member() {
+    let lab = Lab::new("stopped-reset");
+    let [h1, h2, h3] = with_two_workers(&lab);
+    h1.weft(&["node", "rm", "h3"]).ok();
+    lab.wait("h3 knows", 20, || warning(&h3, "removed").is_some());
+
+    for (host, is_member) in [(h2, true), (h3, false)] {
+        host.weft(&["down"]).ok();
+        let reset = host.weft(&["reset"]);
+        assert_eq!(
+            reset.stderr.contains("remains a member"),
+            is_member,
+            "{reset}"
+        );
+    }
+}
+
+#[test]
 fn a_backup_from_before_a_rekey_names_the_cause_and_invites_nobody() {
     let lab = Lab::new("old-backup");
     let [h1, h2, h3] = lab.trio();
