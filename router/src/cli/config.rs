@@ -466,7 +466,7 @@ impl SavedFile {
     fn read(path: &Path) -> Result<Self> {
         let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         let directory = path.parent().context("it is a directory")?;
-        fs::create_dir_all(directory)?;
+        whole_file::create_readable_directory(directory)?;
         let lock = nix::fcntl::Flock::lock(
             fs::File::open(directory)?,
             nix::fcntl::FlockArg::LockExclusiveNonblock,

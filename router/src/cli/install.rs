@@ -214,7 +214,7 @@ pub(crate) fn run(args: &InstallArgs) -> anyhow::Result<()> {
     for InstallFile { path, bytes, mode } in files {
         let path = root.join(path.strip_prefix("/").unwrap_or(&path));
         let directory = path.parent().unwrap_or(root);
-        fs::create_dir_all(directory)
+        whole_file::create_readable_directory(directory)
             .with_context(|| format!("can't create {}", directory.display()))?;
         whole_file::replace(&path, &bytes, mode)?;
     }

@@ -16,6 +16,18 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     })
 }
 
+/// Creates a directory and its missing parents so that all users can read them, whatever the umask.
+pub fn create_readable_directory(path: &Path) -> io::Result<()> {
+    let is_missing = |directory: &&Path| directory.file_name().is_some() && !directory.exists();
+    let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
+    fs::create_dir_all(path)?;
+
+    for directory in missing {
+        fs::set_permissions(directory, fs::Permissions::from_mode(0o755))?;
+    }
+    Ok(())
+}
+
 /// Path of the temporary file for a new version.
 pub fn beside(path: &Path) -> PathBuf {
     path.with_extension("new")
