@@ -78,6 +78,9 @@ pub(super) fn export(client: &Client) -> Result<()> {
     let objects = client.get_recent("/v1/objects")?;
     let policy = PolicyFile::of(client.get("/v1/policy")?);
     show::line(export::text(&objects, &policy).trim_end());
+    if let Some(note) = export::omissions(&objects) {
+        eprintln!("weft: note: {note}");
+    }
     Ok(())
 }
 

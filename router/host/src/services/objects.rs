@@ -1,5 +1,7 @@
 //! The objects that users have created, for `weft export` and `weft apply`.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use weft_model::objects::{
     MulticastSpec, NameRow, NameSpec, NetworkSpec, NetworkView, PolicyChange, ServiceSpec,
@@ -13,6 +15,9 @@ pub struct Objects {
     /// Without the services that containers declare.
     pub services: Vec<ServiceSpec>,
     pub names: Vec<NameRow>,
+    /// Names or addresses of outside targets, LANs and devices. They belong to their gateways.
+    #[serde(default)]
+    pub externals: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -54,11 +59,19 @@ impl Objects {
                 .any(|(_, part)| part.networks.contains(&network.name)),
         });
 
+        let away = view.away.iter().map(|away| &away.endpoint);
+        let endpoints = view.endpoints.iter().chain(away);
+        let externals = endpoints.filter(|one| one.is_external()).map(|one| {
+            let name = one.names.first();
+            name.map_or_else(|| one.ip.to_string(), ToString::to_string)
+        });
+
         let created = view.services.iter().filter(|service| service.is_created());
         Self {
             networks: networks.collect(),
             services: created.map(|service| service.spec.clone()).collect(),
             names: view.names.clone(),
+            externals: externals.collect(),
         }
     }
 

@@ -20,7 +20,10 @@ pub(super) type Fields = Vec<(&'static str, String)>;
 
 /// All sections are present, so that `--prune` covers them.
 pub(super) fn text(objects: &Objects, policy: &PolicyFile) -> String {
-    let mut text = "# To apply this file: weft apply FILE\n\n[networks]\n".to_owned();
+    let mut text = "# To apply this file: weft apply FILE\n".to_owned();
+    text.extend(omissions(objects).map(|note| format!("# Note: {note}\n")));
+
+    text += "\n[networks]\n";
     text.extend(objects.networks.iter().map(network));
 
     text += "\n[services]\n";
@@ -52,6 +55,18 @@ pub(super) fn text(objects: &Objects, policy: &PolicyFile) -> String {
     text
 }
 
+/// Names what another cluster would lack after it has applied the file.
+pub(super) fn omissions(objects: &Objects) -> Option<String> {
+    let names: Vec<&str> = objects.externals.iter().map(String::as_str).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "the file lacks these outside targets, LANs and devices, which are added on their \
+             gateways: {}",
+            names.join(", ")
+        )
+    })
+}
+
 pub(super) fn addresses_by_name(objects: &Objects) -> BTreeMap<&BoundName, BTreeSet<IpAddr>> {
     let mut all = BTreeMap::<_, BTreeSet<_>>::new();
     for row in &objects.names {
@@ -62,7 +77,9 @@ pub(super) fn addresses_by_name(objects: &Objects) -> BTreeMap<&BoundName, BTree
 
 fn network(used: &NetworkUse) -> String {
     let network = &used.network;
-    if used.is_of_project {
+    // In another cluster, a restriction must be in force before the project starts.
+    let is_restricted = network.internal || !network.multicast || network.policy != PolicyMode::Off;
+    if used.is_of_project && !is_restricted {
         return format!("\n# {} belongs to a Compose project\n", network.name);
     }
 

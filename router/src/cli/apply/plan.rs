@@ -107,10 +107,26 @@ impl Plan {
         wanted.sort_by_key(|(_, spec)| spec.subnet.is_none());
 
         for (line, spec) in wanted {
-            match now.network(&spec.name) {
-                Some(present) => self.steps.extend(at(*line, network_update(spec, present))?),
-                None => self.steps.push(Step::CreateNetwork(spec.clone())),
+            let Some(used) = now
+                .networks
+                .iter()
+                .find(|used| used.network.name == spec.name)
+            else {
+                self.steps.push(Step::CreateNetwork(spec.clone()));
+                continue;
+            };
+
+            // A project that started first has chosen the subnet.
+            let mut spec = spec.clone();
+            let net = used.network.net;
+            if used.is_of_project && spec.subnet.take_if(|wanted| *wanted != net).is_some() {
+                self.notes.push(format!(
+                    "network {} keeps the subnet {net} of its Compose project",
+                    spec.name
+                ));
             }
+            self.steps
+                .extend(at(*line, network_update(&spec, &used.network))?);
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ fn cluster() -> Result<(Objects, PolicyFile)> {
         is_of_project,
     };
     let objects = Objects {
+        externals: Default::default(),
         networks: vec![
             network("default", "10.32.0.0/16", false),
             network("shop", "10.33.0.0/20", true),
