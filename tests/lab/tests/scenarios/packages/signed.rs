@@ -11,7 +11,16 @@ fn only_unchanged_packages_pass_the_check_of_their_signature() {
     let lab = Lab::new("signed");
     let packages = lab.dir().join("target/package");
     fs::create_dir_all(packages.join("arm64")).unwrap();
-    for name in ["weft_1.0_amd64.deb", "weft", "arm64/weft"] {
+    let files = [
+        "weft_1.0_amd64.deb",
+        "weft",
+        "arm64/weft",
+        "weft_amd64",
+        "weft_arm64",
+        "weft-cni",
+        "weft-image_amd64.tar",
+    ];
+    for name in files {
         fs::write(packages.join(name), name).unwrap();
     }
     let run = |script: &str| -> Out {
@@ -41,6 +50,9 @@ fn only_unchanged_packages_pass_the_check_of_their_signature() {
     sign("theirs");
     assert!(!check().is_ok(), "another key");
     sign("ours");
-    fs::write(packages.join("weft_1.0_amd64.deb"), "changed").unwrap();
-    assert!(!check().is_ok(), "a changed package");
+    for name in files {
+        fs::write(packages.join(name), "changed").unwrap();
+        assert!(!check().is_ok(), "{name} was changed");
+        fs::write(packages.join(name), name).unwrap();
+    }
 }
