@@ -8,7 +8,8 @@
 //! existing state is adopted and no connection breaks.
 //!
 //! The crate does not decide which containers may reach each other, holds no secrets, opens no
-//! sockets to other hosts, and runs only one program: `nft`, with rules on its standard input.
+//! sockets to other hosts, and runs only `nft`, with rules on its standard input, and the programs
+//! of iptables-legacy.
 //!
 //! ```text
 //! preflight()                           what this machine lacks; changes nothing
