@@ -18,6 +18,7 @@ use weft_core::sync::Past;
 use weft_core::token::Token;
 use weft_fuzz::scene::Host;
 use weft_fuzz::vectors::{Entry, Json, Keys, again, read, stored, write};
+use weft_model::diagnostics::mesh::Reached;
 use weft_model::events::Event;
 use weft_model::objects::{
     ALLOW_LABEL, Abilities, ClosedAt, ClosedPorts, Confirmation, CopyRole, CopyState, Grant,
@@ -425,4 +426,11 @@ fn a_state_directory_as_a_whole() {
             assert_eq!(host.disk.0.get(key), Some(value), "{key:?}");
         }
     }
+}
+
+#[test]
+fn the_report_of_a_detour_keeps_its_format() {
+    let golden = include_str!("../../vectors/detour.json").trim_end();
+    let reached: Reached = serde_json::from_str(golden).unwrap();
+    assert_eq!(serde_json::to_string(&reached).unwrap(), golden);
 }
