@@ -7,7 +7,6 @@ use std::process::{ExitCode, Output, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
-use nix::sys::signal::{SigSet, Signal};
 use serde::Serialize;
 use serde_json::Value;
 use weft_model::command;
@@ -173,18 +172,6 @@ fn run_on(
     name: &str,
     request: &RunRequest,
     replay: &Replay,
-    switches: Vec<&str>,
-) -> Result<Output> {
-    let output = run_connected(name, request, replay, switches);
-    // The connection is closed now, so a pending ctrl-C can end this process.
-    SigSet::from(Signal::SIGINT).thread_unblock()?;
-    output
-}
-
-fn run_connected(
-    name: &str,
-    request: &RunRequest,
-    replay: &Replay,
     mut switches: Vec<&str>,
 ) -> Result<Output> {
     let has_terminal = request.has_terminal();
@@ -228,7 +215,6 @@ fn run_connected(
     }
 
     let mut child = command.spawn().context("can't run ssh")?;
-    SigSet::from(Signal::SIGINT).thread_block()?;
     if let Some((mut input, mut pipe)) = input.zip(child.stdin.take()) {
         // Nothing waits for this thread, because the command can end before its input.
         std::thread::spawn(move || io::copy(&mut input, &mut pipe));

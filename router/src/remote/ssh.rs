@@ -4,15 +4,25 @@
 use std::fs::{self, DirBuilder, File};
 use std::io::Write;
 use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Command, Output, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 
 use anyhow::{Context, bail};
 
-/// Directory of the control sockets for shared connections.
+/// Waits for the end of its input, closes the connections in the directory `$0`, and removes it.
+const CLEAN_UP: &str = concat!(
+    r#"read -r line; for socket in "$0"/*; do "#,
+    r#"test -S "$socket" && ssh -F /dev/null -S "$socket" -O exit host; done; rm -r "$0""#
+);
+
+/// Directory of the control sockets for shared connections. These end with this value.
 #[derive(Debug)]
 pub(super) struct Ssh {
     directory: PathBuf,
+    /// Runs [`CLEAN_UP`], also if this process is killed. A connection that stayed would keep its
+    /// command running, and this process's outputs open.
+    cleaner: Child,
 }
 
 impl Ssh {
@@ -25,17 +35,29 @@ impl Ssh {
         let directory = own.join(format!("weft-ssh-{}", std::process::id()));
         let made = DirBuilder::new().mode(0o700).create(&directory);
         made.with_context(|| format!("can't create {}", directory.display()))?;
-        Ok(Self { directory })
+
+        let cleaner = Command::new("/bin/sh")
+            .args(["-c", CLEAN_UP])
+            .arg(&directory)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            // Ctrl-C and timeout(1) signal a whole group.
+            .process_group(0)
+            .spawn()
+            .context("can't run /bin/sh")?;
+        Ok(Self { directory, cleaner })
     }
 }
 
 impl Drop for Ssh {
     fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.directory);
+        // This closes its input first.
+        let _ = self.cleaner.wait();
     }
 }
 
-/// Open connection, closed when dropped.
+/// An open connection.
 #[derive(Debug)]
 pub(super) struct Connection<'a> {
     ssh: &'a Ssh,
@@ -50,7 +72,7 @@ impl<'a> Connection<'a> {
         };
 
         let log = ssh.directory.join("log");
-        // The time limit ends an unused connection if this process is killed.
+        // The time limit ends an unused connection if the cleaner is killed too.
         let mut command = connection.command(&[
             "-o",
             "ControlMaster=yes",
@@ -110,13 +132,6 @@ impl<'a> Connection<'a> {
         let _ = stdin.write_all(input);
         drop(stdin);
         Ok(child.wait_with_output()?)
-    }
-}
-
-impl Drop for Connection<'_> {
-    fn drop(&mut self) {
-        let mut command = self.command(&["-O", "exit"]);
-        let _ = command.stdout(Stdio::null()).stderr(Stdio::null()).status();
     }
 }
 

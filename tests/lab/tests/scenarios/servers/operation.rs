@@ -95,12 +95,29 @@ fn redirected_commands_are_safe(lab: &Lab, laptop: &Laptop, server: &Server) {
     }
 
     // timeout passes the signal to its process group, as a terminal does for ctrl-C.
-    let run = "timeout 300 weft --on ops@h1 run --name sleeper -- sleep 300";
-    let pid = sh(&format!("{run} >/dev/null 2>&1 & echo $!")).ok();
-    let is_running = || server.sh("weft ps").ok().contains("sleeper");
-    lab.wait("the command runs", 60, is_running);
-    sh(&format!("kill -INT {pid}")).ok();
-    lab.wait("the command has ended", 60, || !is_running());
+    for (wrapper, signal) in [
+        ("timeout 300", "INT"),
+        ("timeout 300", "TERM"),
+        ("", "KILL"),
+    ] {
+        let run = format!("{wrapper} weft --on ops@h1 run --name sleeper -- sleep 300");
+        let reader = format!("cat; touch /tmp/read-{signal}");
+        sh(&format!(
+            "({{ {run} 2>&1 & echo $! >/tmp/pid; }} | {reader}) >/dev/null 2>&1 &"
+        ))
+        .ok();
+        let is_running = || server.sh("weft ps").ok().contains("sleeper");
+        lab.wait("the command runs", 60, is_running);
+
+        sh(&format!("kill -{signal} $(cat /tmp/pid)")).ok();
+        lab.wait("the command has ended", 60, || !is_running());
+        lab.wait("the pipe is closed, and nothing is left", 60, || {
+            sh(&format!(
+                "test -e /tmp/read-{signal} && ! ls -d /tmp/weft-ssh-*"
+            ))
+            .is_ok()
+        });
+    }
 }
 
 fn reload_is_safe(server: &Server) {
