@@ -136,7 +136,7 @@ pub(crate) enum Command {
     /// Restart the daemon without breaking connections, after an upgrade or a change of the
     /// configuration
     Restart(RestartArgs),
-    /// Upgrade other hosts to this program over SSH, one by one, without breaking connections
+    /// Upgrade this host, or others over SSH, to this program without breaking connections
     Upgrade(crate::remote::UpgradeArgs),
     /// Install this program with its service unit, shell completions and manual pages
     Install(install::InstallArgs),

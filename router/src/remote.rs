@@ -10,6 +10,7 @@
 mod host;
 mod program;
 mod run;
+mod shell;
 mod ssh;
 mod up;
 mod upgrade;

@@ -47,7 +47,12 @@ pub(crate) fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
             }
             return install::run(args).map(done);
         }
-        Command::Upgrade(args) => return remote::upgrade(args),
+        Command::Upgrade(args) => {
+            if args.on.is_empty() {
+                need_root("weft upgrade without --on")?;
+            }
+            return remote::upgrade(args);
+        }
         // An invalid configuration is one of its findings.
         Command::Doctor(args) => {
             let requested = Options {

@@ -1,4 +1,4 @@
-//! A remote host: its system, its weft, and how commands run as root.
+//! A host to manage: its system, its weft, and how commands run as root.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +10,7 @@ use weft_model::control::Readiness;
 use weft_model::shell::quoted;
 
 use super::program::Program;
+use super::shell::Shell;
 use super::ssh::{Connection, Ssh, last_words};
 
 /// Paths of an installed program, in the order in which they are tried.
@@ -27,7 +28,7 @@ const FACTS: &str = concat!(
 );
 /// Writes a program from standard input.
 const RECEIVE: &str = r#"cat > "$0" && chmod 755 "$0""#;
-const PREPARE_DIRECTORY: &str = r#"mkdir -p "$0" && test -w "$0""#;
+const PREPARE_DIRECTORY: &str = r#"umask 022; mkdir -p "$0" && test -w "$0""#;
 
 /// How commands run as root.
 enum Root {
@@ -43,13 +44,15 @@ enum Root {
 
 pub(super) struct Host<'a> {
     pub(super) name: String,
-    pub(super) connection: Connection<'a>,
+    pub(super) shell: Shell<'a>,
     root: Root,
     machine: String,
     /// Notes of weft on the host that the user has seen.
     notes: RefCell<BTreeSet<String>>,
     /// Path of the installed program.
     pub(super) weft: Option<String>,
+    /// Prefix that the user has named.
+    given_prefix: Option<String>,
 }
 
 /// Texts of `weft doctor`'s findings by their codes.
@@ -75,8 +78,16 @@ impl<'a> Host<'a> {
     }
 
     pub(super) fn examine(ssh: &'a Ssh, name: &str) -> anyhow::Result<Self> {
-        let connection = Connection::open(ssh, name)?;
-        let output = connection.run(&format!("sh -c {} sh {PROGRAMS}", quoted(FACTS)), &[])?;
+        Self::with_shell(Shell::Remote(Connection::open(ssh, name)?), name)
+    }
+
+    /// Returns the host on which this program runs.
+    pub(super) fn local() -> anyhow::Result<Self> {
+        Self::with_shell(Shell::Local, "localhost")
+    }
+
+    fn with_shell(shell: Shell<'a>, name: &str) -> anyhow::Result<Self> {
+        let output = shell.run(&format!("sh -c {} sh {PROGRAMS}", quoted(FACTS)), &[])?;
         let output = output_of(output).context("can't examine the host")?;
         let facts: BTreeMap<&str, &str> =
             output.lines().filter_map(|l| l.split_once('=')).collect();
@@ -95,7 +106,8 @@ impl<'a> Host<'a> {
         Ok(Self {
             notes: RefCell::default(),
             name: name.to_owned(),
-            connection,
+            shell,
+            given_prefix: None,
             root,
             machine: fact("machine").to_owned(),
             weft: facts.get("weft").map(|path| (*path).to_owned()),
@@ -139,7 +151,7 @@ impl<'a> Host<'a> {
     /// once.
     pub(super) fn as_root(&self, text: &str, input: &[u8]) -> anyhow::Result<String> {
         let (sudo, password) = self.sudo();
-        let output = self.connection.run(
+        let output = self.shell.run(
             &format!("{sudo}{text}"),
             &[password.as_bytes(), input].concat(),
         )?;
@@ -188,9 +200,26 @@ impl<'a> Host<'a> {
     }
 
     /// Returns the prefix of a program that `weft install` has installed.
-    pub(super) fn prefix(&self) -> Option<&'static str> {
+    pub(super) fn prefix(&self) -> Option<&str> {
         let installed = self.weft.as_deref()?.strip_suffix("/bin/weft")?;
-        PREFIXES.into_iter().find(|prefix| *prefix == installed)
+        let mut known = self.given_prefix.as_deref().into_iter().chain(PREFIXES);
+        known.find(|prefix| *prefix == installed)
+    }
+
+    /// Selects the program that `weft install --prefix` has installed.
+    pub(super) fn select_prefix(&mut self, prefix: &str) -> anyhow::Result<()> {
+        let prefix = format!("/{}", prefix.trim_matches('/'));
+        let path = format!("{prefix}/bin/weft");
+        if self
+            .as_root(&format!("test -x {}", quoted(&path)), &[])
+            .is_err()
+        {
+            bail!("{}: there is no program {path}; check --prefix", self.name);
+        }
+
+        self.weft = Some(path);
+        self.given_prefix = Some(prefix);
+        Ok(())
     }
 
     fn writable_prefix(&self) -> anyhow::Result<&'static str> {
@@ -217,18 +246,18 @@ impl<'a> Host<'a> {
         program.check(&self.machine)?;
         let prefix = self.prefix().map_or_else(|| self.writable_prefix(), Ok)?;
         let path = format!("{prefix}/bin/weft");
+        let new = format!("{}.new", quoted(&path));
 
-        let receive = format!("sh -c {} {path}.new", quoted(RECEIVE));
+        let receive = format!("sh -c {} {new}", quoted(RECEIVE));
         self.as_root(&receive, &program.bytes)
             .context("can't copy the program")?;
-        self.as_root(&format!("{path}.new --version"), &[])
-            .context(
-                "this program can't run there; build a static one with packaging/deb, and pass it \
+        self.as_root(&format!("{new} --version"), &[]).context(
+            "this program can't run there; build a static one with packaging/deb, and pass it \
              with --program",
-            )?;
+        )?;
 
-        self.as_root(&format!("{path}.new install --prefix {prefix}"), &[])?;
-        self.as_root(&format!("rm -f {path}.new"), &[])?;
+        self.as_root(&format!("{new} install --prefix {}", quoted(prefix)), &[])?;
+        self.as_root(&format!("rm -f {new}"), &[])?;
         self.weft = Some(path);
         Ok(())
     }

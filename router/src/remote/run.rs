@@ -206,7 +206,7 @@ fn run_on(
     words.extend(request.words.iter().cloned());
 
     let input = piped_input(request, password, replay);
-    let mut command = host.connection.session(&encoded(&words), has_terminal);
+    let mut command = host.shell.command(&encoded(&words), has_terminal);
     if input.is_some() {
         command.stdin(Stdio::piped());
     }

@@ -2,11 +2,10 @@
 //! a host share one connection, so that ssh asks for a password only once.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::Write;
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, bail};
 
@@ -115,23 +114,6 @@ impl<'a> Connection<'a> {
         let mut command = self.command(&options);
         command.arg(text);
         command
-    }
-
-    /// Runs a command in the remote login shell, with `input` on its standard input.
-    pub(super) fn run(&self, text: &str, input: &[u8]) -> anyhow::Result<Output> {
-        let mut child = self
-            .session(text, false)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .context("can't run ssh")?;
-
-        let mut stdin = child.stdin.take().expect("stdin was asked to be a pipe");
-        // A command that doesn't read its input reports why itself.
-        let _ = stdin.write_all(input);
-        drop(stdin);
-        Ok(child.wait_with_output()?)
     }
 }
 

@@ -1,4 +1,4 @@
-//! `weft upgrade --on`: upgrades hosts one after the other, and restores the old program if a host
+//! `weft upgrade`: upgrades hosts one after the other, and restores the old program if a host
 //! has problems afterwards.
 
 mod baseline;
@@ -15,6 +15,7 @@ use weft_model::shell::quoted;
 use self::baseline::Baseline;
 use super::host::{DoctorWarnings, Host, Status};
 use super::program::Program;
+use super::shell::Shell;
 use super::ssh::Ssh;
 use super::up::Row;
 use super::{connect, report};
@@ -35,17 +36,21 @@ changed. Other new warnings are only printed.
 Examples:
   weft upgrade --on root@h1,root@h2            to the version of this program
   weft upgrade --on h1 --program ./weft        to another program
-  weft upgrade --on h1 --back                  to the program before the last upgrade")]
+  weft upgrade --on h1 --back                  to the program before the last upgrade
+  ./weft upgrade                               this host, to a downloaded program")]
 pub(crate) struct UpgradeArgs {
-    /// Hosts as for ssh, comma-separated: `[USER@]HOST[:PORT]`
-    #[arg(long, value_name = "HOST", value_delimiter = ',', required = true)]
-    on: Vec<String>,
+    /// Hosts as for ssh, comma-separated: `[USER@]HOST[:PORT]` [default: this host]
+    #[arg(long, value_name = "HOST", value_delimiter = ',')]
+    pub(crate) on: Vec<String>,
     /// Program to install [default: this program]
     #[arg(long, value_name = "FILE", conflicts_with = "back")]
     program: Option<PathBuf>,
     /// Restore the program before the last upgrade
     #[arg(long)]
     back: bool,
+    /// Prefix that was given to `weft install` [default: /usr/local or /opt]
+    #[arg(long, value_name = "DIR")]
+    prefix: Option<String>,
     /// Continue despite the finding of `weft doctor` with this code (may be repeated)
     #[arg(long, value_name = "CODE", value_parser = baseline::FAILURES)]
     accept: Vec<String>,
@@ -64,12 +69,22 @@ pub(crate) fn upgrade(args: &UpgradeArgs) -> anyhow::Result<ExitCode> {
     if !missing.is_empty() {
         bail!("can't reach {}: nothing was changed", missing.join(", "));
     }
+    if args.on.is_empty() {
+        hosts.push(Host::local()?);
+    }
+    if let Some(prefix) = &args.prefix {
+        for host in &mut hosts {
+            host.select_prefix(prefix)?;
+        }
+    }
 
     let mut rows = Vec::new();
     for host in &mut hosts {
         let done = replace(host, program.as_ref(), &args.accept);
-        let (status, warnings, done) =
-            done.with_context(|| format!("{}: the remaining hosts were not changed", host.name))?;
+        let (status, warnings, done) = done.with_context(|| match host.shell {
+            Shell::Local => "can't upgrade this host".to_owned(),
+            Shell::Remote(_) => format!("{}: the remaining hosts were not changed", host.name),
+        })?;
         rows.push(Row {
             host: host.name.clone(),
             name: Some(status.name),
@@ -97,7 +112,12 @@ fn replace(
 ) -> anyhow::Result<(Status, DoctorWarnings, &'static str)> {
     let installed = match host.weft.clone() {
         Some(path) if host.prefix().is_some() => path,
-        Some(path) => bail!("{path} belongs to a package: upgrade the package"),
+        Some(path) => bail!(
+            "{path} belongs to a package: upgrade the package. If you installed it with `weft install`, pass the same --prefix"
+        ),
+        None if matches!(host.shell, Shell::Local) => {
+            bail!("weft is not installed here; name other hosts with --on")
+        }
         None => bail!(
             "weft is not installed there; to install it: {}",
             command!("weft up --on {}", host.name)
@@ -114,7 +134,7 @@ fn replace(
     };
 
     let Some(program) = program else {
-        host.as_root(&format!("test -e {previous}"), &[])
+        host.as_root(&format!("test -e {}", quoted(&previous)), &[])
             .context("there is no previous program")?;
         copy(host, &previous, &installed)?;
         let (status, warnings) = change_over(host, &before, &known)?;
@@ -168,7 +188,8 @@ fn change_over(
 
 /// Copies a program atomically.
 fn copy(host: &Host<'_>, from: &str, to: &str) -> anyhow::Result<()> {
-    let copy = format!("cp {from} {to}.new && mv {to}.new {to}");
+    let [from, to] = [from, to].map(quoted);
+    let copy = format!("cp -p {from} {to}.new && mv {to}.new {to}");
     host.as_root(&format!("sh -c {}", quoted(&copy)), &[])
         .map(drop)
 }

@@ -120,6 +120,42 @@ fn redirected_commands_are_safe(lab: &Lab, laptop: &Laptop, server: &Server) {
     }
 }
 
+#[test]
+fn a_host_with_a_strict_umask_and_its_own_prefix_upgrades_itself() {
+    let lab = Lab::new("upgrade-here");
+    let server = Server::boot(&lab.host("h1", &lab.subnet("a")));
+    let sh = |line: &str| {
+        server.sh(&format!(
+            "umask 027; cd /root; PATH=/opt/mesh/bin:$PATH; {line}"
+        ))
+    };
+    sh(&format!("install {} next", Host::binary("weft"))).ok();
+    assert!(sh("./next upgrade").fails_with(1).contains("--on"));
+
+    sh("./next install --prefix /opt/mesh; weft up --esp never; echo >>next").ok();
+    for flags in ["", "--prefix /opt/other"] {
+        let error = sh(&format!("./next upgrade {flags}")).fails_with(1);
+        assert!(error.contains("--prefix"), "{error}");
+    }
+
+    for (command, expected, is_next) in [
+        ("./next upgrade", "upgraded", true),
+        ("weft upgrade", "had it already", true),
+        ("weft upgrade --back", "went back", false),
+    ] {
+        let rows = sh(&format!("{command} --prefix /opt/mesh/ --json")).json();
+        assert_eq!(done(&rows), [expected]);
+        let status = sh("weft status --json").json();
+        assert_eq!(
+            sh(&format!("cmp next /proc/{}/exe", status["pid"])).is_ok(),
+            is_next
+        );
+    }
+
+    sh("weft config set relay false").ok();
+    assert_eq!(sh("find /opt/mesh /etc/weft ! -perm -o=r").ok(), "");
+}
+
 fn reload_is_safe(server: &Server) {
     let setting = |key| setting_in(&server.sh("weft config --json").json(), key);
     let pid = server.status()["pid"].clone();
