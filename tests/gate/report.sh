@@ -26,6 +26,7 @@ run_step() {
     # A step that fails outside of a test counts as one failure.
     [[ $result == ok ]] || failed=$((failed ? failed : 1))
     echo "$name $result $((SECONDS - start)) $passed $failed" >>"$work/results"
+    remember "$name" "$result"
     [[ $result == ok ]] || report_failure "$log"
     grep -E '^(note: not checked|size: )' "$log"
     echo "[$(clock "$SECONDS")] $name: $result"
@@ -80,6 +81,7 @@ report_summary() {
         echo "$name failed (${logs#"$PWD"/}/$name.log); to repeat it: $(repeat_command "$name")"
     done <"$work/results"
     for name in "${left_out[@]}"; do echo "left out: $name"; done
+    [[ -z $tested_code ]] || report_left
     echo "$all_passed passed, $all_failed failed"
     ((all_failed == 0))
 }
