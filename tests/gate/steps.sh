@@ -47,8 +47,9 @@ skip_slow() {
 step_fmt() { cargo fmt --all --check; }
 
 step_scripts() {
-    packaging/need shellcheck:shellcheck || return
+    packaging/need shellcheck:shellcheck git:git || return
     grep -rlE '^#!.*sh$' .ci examples packaging tests --exclude-dir=corpus | xargs shellcheck --external-sources || return
+    tests/gate/test-passed && tests/page/check || return
     python_environment && cd tests/protocol || return
     "$venv/bin/ruff" check --no-cache && "$venv/bin/ruff" format --no-cache --diff || return
     "$venv/bin/python" -m mypy --strict --cache-dir "$venv/mypy-cache" .
