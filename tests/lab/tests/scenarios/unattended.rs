@@ -1,8 +1,8 @@
 //! The examples for Ansible and cloud-init, with Debian's programs.
 
-use weft_lab::{Host, Lab, Server};
+use weft_lab::{Host, Lab, Out, Server};
 
-use crate::servers::Office;
+use crate::servers::{Office, TRACES};
 use crate::stacks::example;
 
 #[test]
@@ -18,16 +18,20 @@ fn ansible_sets_up_three_servers_and_then_changes_nothing() {
         Host::binary("weft")
     );
     laptop.write("/tmp/play/inventory", &inventory);
-    let play = || {
-        laptop
-            .sh("cd /tmp/play; LC_ALL=C.UTF-8 ansible-playbook -v -T 60 -i inventory weft.yml")
-            .ok()
-    };
 
-    assert!(!play().contains("weft1_"));
+    let check = play(&office, "--check").ok();
+    assert!(
+        check.contains("h3 would be in the cluster of h1"),
+        "{check}"
+    );
+    assert_eq!(office.servers[0].sh(TRACES).ok(), "");
+
+    assert!(!play(&office, "").ok().contains("weft1_"));
     office.wait_until_all_see_all();
-    let second = play();
-    assert_eq!(second.matches("changed=0").count(), 3, "{second}");
+    for flags in ["", "--check"] {
+        let again = play(&office, flags).ok();
+        assert_eq!(again.matches("changed=0").count(), 3, "{again}");
+    }
 
     for server in &office.servers {
         server
@@ -37,14 +41,77 @@ fn ansible_sets_up_three_servers_and_then_changes_nothing() {
     }
     office.servers[2].sh("weft token").fails_with(1);
 
-    // Imitates an upgrade that stopped after the copy.
-    let server = &office.servers[0];
-    let pid = server.status()["pid"].clone();
-    server
-        .sh("cd /usr/local/bin; cp weft new; mv new weft")
+    only_a_working_program_is_rolled_out(&office);
+    lost_administrators_create_no_second_cluster(&office);
+}
+
+fn play(office: &Office, flags: &str) -> Out {
+    office.laptop.0.sh(&format!(
+        "cd /tmp/play; LC_ALL=C.UTF-8 ansible-playbook -v -T 60 -i inventory weft.yml {flags}"
+    ))
+}
+
+fn only_a_working_program_is_rolled_out(office: &Office) {
+    let laptop = &office.laptop.0;
+    let [h1, h2, h3] = &office.servers;
+    let all_run = |program: &str| {
+        let digest = laptop.run(&["sha256sum", program]).ok();
+        for server in &office.servers {
+            let pid = &server.status()["pid"];
+            let sums = server
+                .sh(&format!("sha256sum /proc/{pid}/exe /usr/local/bin/weft"))
+                .ok();
+            assert_eq!(sums.matches(&digest[..64]).count(), 2, "{sums}");
+        }
+    };
+    let later_pids = || [h2, h3].map(|server| server.status()["pid"].clone());
+    let before = later_pids();
+
+    let old = Host::binary("weft");
+    let next = office.laptop.next_release();
+    // Byte 18 of an ELF file names the processor.
+    laptop
+        .sh(&format!(
+            "cp {next} /root/m68k; printf '\\4' | dd of=/root/m68k bs=1 seek=18 conv=notrunc"
+        ))
         .ok();
-    assert_eq!(play().matches("changed=0").count(), 2);
-    assert_ne!(server.status()["pid"], pid);
+    let unit = "/etc/systemd/system/weft.service.d/lab.conf";
+    h1.sh("cp /usr/local/bin/weft /usr/local/old").ok();
+    h1.write(
+        unit,
+        "[Service]\nExecStartPre=/usr/bin/cmp /usr/local/bin/weft /usr/local/old\n",
+    );
+    h1.sh("systemctl daemon-reload").ok();
+
+    for (program, symptom) in [
+        ("/root/m68k", "Exec format error"),
+        (next, "restoring the old one"),
+    ] {
+        let out = play(office, &format!("-e weft_program={program}"));
+        assert!(!out.is_ok() && out.stdout.contains(symptom), "{out}");
+        all_run(&old);
+        assert_eq!(later_pids(), before);
+    }
+
+    h1.sh(&format!("rm {unit}; systemctl daemon-reload")).ok();
+    play(office, &format!("-e weft_program={next}")).ok();
+    all_run(next);
+}
+
+fn lost_administrators_create_no_second_cluster(office: &Office) {
+    for server in &office.servers[..2] {
+        server.sh("weft down --yes; rm -r /var/lib/weft").ok();
+    }
+    for flags in ["", "--limit h1,h2"] {
+        let out = play(office, flags);
+        assert!(
+            !out.is_ok() && out.stdout.contains("no administrator is: h3"),
+            "{out}"
+        );
+    }
+    office.servers[0]
+        .sh("test ! -e /var/lib/weft/identity.key")
+        .ok();
 }
 
 /// Uses only cloud-init's schema, so that nothing looks for a cloud.
