@@ -53,7 +53,7 @@ impl Triangle {
         self.hosts[0].drop_percent_to(&self.hosts[1].addrs(), percent);
     }
 
-    fn wait_for_detours(&self) {
+    pub(crate) fn wait_for_detours(&self) {
         self.lab.wait("both hosts take a detour", 120, || {
             self.rows()
                 .iter()

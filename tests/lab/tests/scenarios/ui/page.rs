@@ -10,6 +10,7 @@ use weft_lab::{Container, Host, Lab};
 
 use super::browser::Browser;
 use super::{Ui, large};
+use crate::detours::Triangle;
 use crate::external::attach;
 use crate::external::wireguard::Tunnel;
 
@@ -139,6 +140,19 @@ fn web(host: &Host, sick: &Path) -> Container {
     let tool = Host::binary("lab-tool");
     let command = [tool.as_str(), "web", "web", "80", sick.to_str().unwrap()];
     Container::start(host, "web", &[], &command)
+}
+
+#[test]
+fn the_page_gives_the_reason_for_a_detour() {
+    let scene = Triangle::new("ui-detour", [""; 3], |_, _| {});
+    scene.lose(15);
+    scene.wait_for_detours();
+
+    let ui = Ui::start(&scene.hosts[0]);
+    let browser = Browser::open(&scene.hosts[0]);
+    browser.go(&ui.address);
+    browser.follow("Hosts");
+    shows(&scene.lab, &browser, &[", because ", "% of the probes"]);
 }
 
 #[test]
