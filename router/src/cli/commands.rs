@@ -51,7 +51,11 @@ pub(crate) fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
             if args.on.is_empty() {
                 need_root("weft upgrade without --on")?;
             }
-            return remote::upgrade(args);
+            let given = [("WEFT_RUN_DIR", &cli.run_dir), ("WEFT_CONFIG", &cli.config)];
+            let variables = given
+                .into_iter()
+                .filter_map(|(name, path)| Some((name, path.clone()?)));
+            return remote::upgrade(args, variables.collect());
         }
         // An invalid configuration is one of its findings.
         Command::Doctor(args) => {

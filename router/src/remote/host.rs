@@ -10,7 +10,7 @@ use weft_model::control::Readiness;
 use weft_model::shell::quoted;
 
 use super::program::Program;
-use super::shell::Shell;
+use super::shell::{Shell, Variables};
 use super::ssh::{Connection, Ssh, last_words};
 
 /// Paths of an installed program, in the order in which they are tried.
@@ -82,8 +82,8 @@ impl<'a> Host<'a> {
     }
 
     /// Returns the host on which this program runs.
-    pub(super) fn local() -> anyhow::Result<Self> {
-        Self::with_shell(Shell::Local, "localhost")
+    pub(super) fn local(variables: Variables) -> anyhow::Result<Self> {
+        Self::with_shell(Shell::Local(variables), "localhost")
     }
 
     fn with_shell(shell: Shell<'a>, name: &str) -> anyhow::Result<Self> {

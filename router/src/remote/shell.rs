@@ -1,24 +1,29 @@
 //! Runs shell text on a host.
 
+use std::collections::BTreeMap;
 use std::io::Write;
+use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
 use anyhow::Context;
 
 use super::ssh::Connection;
 
+/// Environment variables that select this host's daemon.
+pub(crate) type Variables = BTreeMap<&'static str, PathBuf>;
+
 #[derive(Debug)]
 pub(super) enum Shell<'a> {
-    Local,
+    Local(Variables),
     Remote(Connection<'a>),
 }
 
 impl Shell<'_> {
     pub(super) fn command(&self, text: &str, has_terminal: bool) -> Command {
         match self {
-            Self::Local => {
+            Self::Local(variables) => {
                 let mut command = Command::new("/bin/sh");
-                command.args(["-c", text]);
+                command.args(["-c", text]).envs(variables);
                 command
             }
             Self::Remote(connection) => connection.session(text, has_terminal),

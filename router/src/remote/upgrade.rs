@@ -15,7 +15,7 @@ use weft_model::shell::quoted;
 use self::baseline::Baseline;
 use super::host::{DoctorWarnings, Host, Status};
 use super::program::Program;
-use super::shell::Shell;
+use super::shell::{Shell, Variables};
 use super::ssh::Ssh;
 use super::up::Row;
 use super::{connect, report};
@@ -58,7 +58,7 @@ pub(crate) struct UpgradeArgs {
     json: JsonFlag,
 }
 
-pub(crate) fn upgrade(args: &UpgradeArgs) -> anyhow::Result<ExitCode> {
+pub(crate) fn upgrade(args: &UpgradeArgs, variables: Variables) -> anyhow::Result<ExitCode> {
     let ssh = Ssh::new()?;
     let program = if args.back {
         None
@@ -70,7 +70,7 @@ pub(crate) fn upgrade(args: &UpgradeArgs) -> anyhow::Result<ExitCode> {
         bail!("can't reach {}: nothing was changed", missing.join(", "));
     }
     if args.on.is_empty() {
-        hosts.push(Host::local()?);
+        hosts.push(Host::local(variables)?);
     }
     if let Some(prefix) = &args.prefix {
         for host in &mut hosts {
@@ -82,7 +82,7 @@ pub(crate) fn upgrade(args: &UpgradeArgs) -> anyhow::Result<ExitCode> {
     for host in &mut hosts {
         let done = replace(host, program.as_ref(), &args.accept);
         let (status, warnings, done) = done.with_context(|| match host.shell {
-            Shell::Local => "can't upgrade this host".to_owned(),
+            Shell::Local(_) => "can't upgrade this host".to_owned(),
             Shell::Remote(_) => format!("{}: the remaining hosts were not changed", host.name),
         })?;
         rows.push(Row {
@@ -113,9 +113,10 @@ fn replace(
     let installed = match host.weft.clone() {
         Some(path) if host.prefix().is_some() => path,
         Some(path) => bail!(
-            "{path} belongs to a package: upgrade the package. If you installed it with `weft install`, pass the same --prefix"
+            "{path} belongs to a package: upgrade the package. If you installed it with \
+             `weft install`, pass the same --prefix"
         ),
-        None if matches!(host.shell, Shell::Local) => {
+        None if matches!(host.shell, Shell::Local(_)) => {
             bail!("weft is not installed here; name other hosts with --on")
         }
         None => bail!(
@@ -126,7 +127,7 @@ fn replace(
     let previous = previous_program(&installed);
 
     let before = host.status()?;
-    let before = before.context("weft is not running there; start it with: weft up")?;
+    let before = before.context("weft is not running; start it with: weft up")?;
     let known = Baseline {
         findings: host.findings(),
         version: &before.version,
@@ -140,12 +141,15 @@ fn replace(
         let (status, warnings) = change_over(host, &before, &known)?;
         return Ok((status, warnings, "went back"));
     };
-    if runs(host, &before, &program.digest()) {
+    // They differ after an upgrade that was interrupted.
+    let running = format!("/proc/{}/exe", before.pid);
+    if is_same(host, &running, program) && is_same(host, &installed, program) {
         return Ok((before, DoctorWarnings::new(), "had it already"));
     }
 
     report(&host.name, "copying the program");
-    copy(host, &installed, &previous)?;
+    // Without CAP_SYS_PTRACE, even root can't read the running program.
+    copy(host, &running, &previous).or_else(|_| copy(host, &installed, &previous))?;
     host.install(program)?;
 
     let changed = known
@@ -194,10 +198,10 @@ fn copy(host: &Host<'_>, from: &str, to: &str) -> anyhow::Result<()> {
         .map(drop)
 }
 
-/// Whether the running daemon is this program.
-fn runs(host: &Host<'_>, status: &Status, digest: &str) -> bool {
-    let output = host.as_root(&format!("sha256sum /proc/{}/exe", status.pid), &[]);
-    output.is_ok_and(|output| output.starts_with(digest))
+/// Whether a file of the host is this program.
+fn is_same(host: &Host<'_>, path: &str, program: &Program) -> bool {
+    let output = host.as_root(&format!("sha256sum {}", quoted(path)), &[]);
+    output.is_ok_and(|output| output.starts_with(&program.digest()))
 }
 
 fn wait_for_nodes(host: &Host<'_>, before: &Status) -> anyhow::Result<Status> {

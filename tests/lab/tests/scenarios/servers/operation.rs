@@ -152,6 +152,21 @@ fn a_host_with_a_strict_umask_and_its_own_prefix_upgrades_itself() {
         );
     }
 
+    // Imitates upgrades that stopped after the copy. Either program can complete one.
+    sh("cp /opt/mesh/bin/weft old").ok();
+    for program in ["old", "next"] {
+        sh(&format!(
+            "./next install --prefix /opt/mesh; ./{program} upgrade --prefix /opt/mesh"
+        ))
+        .ok();
+        sh(&format!(
+            "cmp {program} /opt/mesh/bin/weft && cmp old /opt/mesh/bin/weft.before"
+        ))
+        .ok();
+    }
+    let other_daemon = sh("./old upgrade --prefix /opt/mesh --run-dir /run/other");
+    assert!(other_daemon.fails_with(1).contains("not running"));
+
     sh("weft config set relay false").ok();
     assert_eq!(sh("find /opt/mesh /etc/weft ! -perm -o=r").ok(), "");
 }
