@@ -9,6 +9,7 @@
 #     weft_prefix: /opt                             as for `weft install`
 #
 # With --check, it shows which hosts would get the program or join. It skips the options and the cluster's file.
+# It needs weft 0.7.0 or later. To return to an earlier one: weft upgrade --back
 - name: Examine the hosts
   hosts: weft
   become: true
@@ -70,6 +71,11 @@
   any_errors_fatal: true
   vars: *variables
   tasks:
+    - name: Create the program's directory
+      ansible.builtin.command:
+        cmd: "install -d {{ weft | dirname }}"
+        creates: "{{ weft | dirname }}"
+
     - name: Compare the installed program
       ansible.builtin.copy:
         src: "{{ weft_program }}"
