@@ -161,17 +161,33 @@ fn replace(
             "problems with the new program; restoring the old one",
         );
         copy(host, &previous, &installed)?;
-        let old_daemon_runs = host
-            .status()?
-            .is_some_and(|status| status.pid == before.pid);
-        if !old_daemon_runs {
-            host.weft("restart", &[])
-                .or_else(|_| host.weft("up", &[]))?;
-        }
+        start_restored(host, &before)
+            .with_context(|| format!("{error:#}; the old program does not start either"))?;
         return Err(error);
     }
     let (status, warnings) = changed?;
     Ok((status, warnings, "upgraded"))
+}
+
+/// Returns once a daemon runs the restored program. The service manager keeps starting the failed
+/// daemon, so each command can meet one that is not ready.
+fn start_restored(host: &Host<'_>, before: &Status) -> anyhow::Result<()> {
+    let attempt = || {
+        if host.status()?.is_none_or(|status| status.pid != before.pid) {
+            host.weft("restart", &[])
+                .or_else(|_| host.weft("up", &[]))?;
+        }
+        host.status()?.context("weft is not running").map(drop)
+    };
+
+    let begun = Instant::now();
+    loop {
+        let outcome = attempt();
+        if outcome.is_ok() || begun.elapsed() > TIMEOUT {
+            return outcome;
+        }
+        std::thread::sleep(PAUSE);
+    }
 }
 
 /// Restarts weft with the installed program, and checks the host.
