@@ -177,6 +177,21 @@ fn a_removed_host_does_not_confirm_before_all_its_records_have_arrived() {
 }
 
 #[test]
+fn a_restarted_administrator_removes_its_only_peer_as_stolen() {
+    let mut stage = with_workers(2);
+    let stolen = stage.id(2);
+    stage.ask(0, rm(1, false)).unwrap();
+    for host in [1, 2, 0] {
+        stage.stop(host);
+    }
+    stage.start(0);
+    stage.run(MINUTE);
+
+    let mut operator = stage.cluster.operator(0);
+    operator.remove(stolen, "--stolen", 0).unwrap();
+}
+
+#[test]
 fn a_second_restore_undoes_a_mistaken_force() {
     let mut stage = with_workers(1);
     stage.cluster.world.act(Action::Backup(0));

@@ -256,7 +256,8 @@ impl Cluster {
                         "the secret can't be replaced from here: {error}"
                     ))
                 })?;
-            self.remove_exempt(now, out);
+            let exempt = self.removals.take_exempt(now, &self.replica, &self.peers);
+            self.remove_exempt(now, exempt, out);
             self.rekey_after_thefts(now, out);
         }
 
@@ -392,7 +393,11 @@ impl Cluster {
         }
 
         self.approve_dead_removals(now, out);
-        self.remove_exempt(now, out);
+        let exempt = self.removals.take_exempt(now, &self.replica, &self.peers);
+        // A host that was away may not know yet whom the nodes have admitted.
+        if self.has_caught_up() {
+            self.remove_exempt(now, exempt, out);
+        }
         let own: Vec<_> = self
             .replica
             .catalog
@@ -409,13 +414,7 @@ impl Cluster {
     }
 
     /// Puts the removals in force that need no approvals.
-    fn remove_exempt(&mut self, now: Now, out: &mut Vec<Output>) {
-        let exempt = self.removals.take_exempt(now, &self.replica, &self.peers);
-        // A host that was away may not know yet whom the nodes have admitted.
-        if !self.has_caught_up() {
-            return;
-        }
-
+    fn remove_exempt(&mut self, now: Now, exempt: Vec<NodeId>, out: &mut Vec<Output>) {
         let me = self.replica.id();
         for subject in exempt {
             if !self.replica.roster().has_revoked(&me, &subject) {
