@@ -72,7 +72,7 @@ fn only_a_working_program_is_rolled_out(office: &Office) {
     // Byte 18 of an ELF file names the processor.
     laptop
         .sh(&format!(
-            "cp {next} /root/m68k; printf '\\4' | dd of=/root/m68k bs=1 seek=18 conv=notrunc"
+            "cp {next} /tmp/m68k; printf '\\4' | dd of=/tmp/m68k bs=1 seek=18 conv=notrunc"
         ))
         .ok();
     let unit = "/etc/systemd/system/weft.service.d/lab.conf";
@@ -84,7 +84,7 @@ fn only_a_working_program_is_rolled_out(office: &Office) {
     h1.sh("systemctl daemon-reload").ok();
 
     for (program, symptom) in [
-        ("/root/m68k", "Exec format error"),
+        ("/tmp/m68k", "Exec format error"),
         (next, "restoring the old one"),
     ] {
         let out = play(office, &format!("-e weft_program={program}"));
