@@ -241,9 +241,9 @@ impl Membership {
                     incarnation: check.incarnation,
                 };
                 check.questions = check.questions.saturating_add(1);
-                let has_lasted = check
-                    .suspected
-                    .is_some_and(|since| now.since(since) >= self.pace_of(&check).refutation());
+                let has_lasted = check.suspected.is_some_and(|since| {
+                    now.since(since) >= self.pace_of(now, &check).refutation()
+                });
                 let should_report = (self.is_sparse() || check.is_quiet) && has_lasted;
 
                 if let Some(peer) = self.peers.get_mut(&id) {
@@ -264,9 +264,11 @@ impl Membership {
     }
 
     /// In a large cluster, a report makes all members shake hands with the suspect. That would
-    /// keep a slow node slow, so it gets more time before the report.
-    fn pace_of(&self, check: &Check) -> Pace {
-        if check.is_quiet && !check.charged && self.is_sparse() {
+    /// keep a slow node slow, so it gets more time before the report. A node that was late itself
+    /// assumes the same of the suspect: its probes are too rare to know which neighbours are slow.
+    fn pace_of(&self, now: Now, check: &Check) -> Pace {
+        let may_be_slow = check.is_quiet || self.is_thrifty(now);
+        if may_be_slow && !check.charged && self.is_sparse() {
             self.pace.for_slow_peer()
         } else {
             self.pace
@@ -275,7 +277,7 @@ impl Membership {
 
     fn verdict(&self, now: Now, check: &Check, incarnation: Incarnation) -> Verdict {
         // The time after the report is the same for all suspects, so that watches cover it.
-        let delay = self.pace_of(check).refutation() - self.pace.refutation();
+        let delay = self.pace_of(now, check).refutation() - self.pace.refutation();
         let silence = self.pace.silence(self.visible.len() + 1) + delay;
         let charge = self.pace.charge();
         let silent_for = now.since(check.since);
@@ -298,14 +300,14 @@ impl Membership {
             return Verdict::Dropped;
         }
 
-        let next = now.plus(self.question_gap(check));
+        let next = now.plus(self.question_gap(now, check));
         Verdict::Open(due.map_or(next, |due| next.min(due)))
     }
 
-    fn question_gap(&self, check: &Check) -> Duration {
+    fn question_gap(&self, now: Now, check: &Check) -> Duration {
         let pursued = check.suspected.is_some() || check.charged;
         if pursued || self.is_sparse() || self.visible.len() < FEW_WATCHERS {
-            self.pace_of(check).repeat_probe()
+            self.pace_of(now, check).repeat_probe()
         } else {
             self.pace.watch_interval()
         }
