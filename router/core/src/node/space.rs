@@ -90,6 +90,8 @@ pub(super) struct Space {
     former_ring: Option<Ring>,
     /// `None` if all removals must be checked again.
     unfinished: Option<Unfinished>,
+    /// Nodes that this node has declared destroyed since its start.
+    declared_destroyed: BTreeSet<NodeId>,
     /// Earliest time for a new set of voters.
     next_set: Now,
     /// When the next round of maintenance is due.
@@ -129,6 +131,7 @@ impl Space {
             counted_without: None,
             former_ring: None,
             unfinished: None,
+            declared_destroyed: BTreeSet::new(),
             ring,
             next_set: Now::default(),
             due: None,

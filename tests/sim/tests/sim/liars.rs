@@ -35,6 +35,13 @@ fn workers_admit_and_remove_nobody_and_take_no_rights_addresses_keys_or_records(
     assert_harmless(as_workers, 0..24);
 }
 
+/// The first liar's log has a gap, and one of its grants takes effect when the second is removed.
+#[test]
+fn addresses_that_fall_to_a_destroyed_liar_are_taken_over() {
+    assert_harmless(as_workers, 732..733);
+    assert_harmless(as_workers, 861..862);
+}
+
 #[test]
 fn nothing_that_a_removed_administrator_signs_undoes_its_removal() {
     assert_harmless(as_removed_administrator, 0..24);

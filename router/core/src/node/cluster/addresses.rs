@@ -99,7 +99,8 @@ impl Cluster {
         }
 
         let takeover = inheritance.take_over(&self.space.succession(&self.replica), &self.replica);
-        for subject in takeover.destroyed {
+        let with_gaps = self.space.destroyed_with_gaps(&inheritance);
+        for subject in takeover.destroyed.into_iter().chain(with_gaps) {
             self.take_by_force(now, &subject, out);
         }
         self.claim(now, takeover.inherited, false, out);

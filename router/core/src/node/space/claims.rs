@@ -124,6 +124,20 @@ impl Space {
         }
     }
 
+    pub(in crate::node) fn note_destroyed(&mut self, subject: NodeId) {
+        self.declared_destroyed.insert(subject);
+    }
+
+    /// Returns the destroyed nodes that own addresses again, and of which records are missing. A
+    /// liar's log can have a gap forever, and `--force` did not wait for it either. A stored vote
+    /// is not enough: after a restore, the missing records may be grants to live nodes.
+    pub(in crate::node) fn destroyed_with_gaps(&self, inheritance: &Inheritance) -> Vec<NodeId> {
+        let owners = inheritance.owners_with_gaps();
+        owners
+            .filter(|id| self.declared_destroyed.contains(id))
+            .collect()
+    }
+
     /// Makes the next pass check all removals.
     pub(in crate::node) fn recheck_removals(&mut self) {
         self.unfinished = None;

@@ -162,10 +162,19 @@ impl Inheritance {
         takeover
     }
 
+    /// Returns the removed nodes that own addresses, and whose records have not all arrived.
+    pub(super) fn owners_with_gaps(&self) -> impl Iterator<Item = NodeId> {
+        let owners = self
+            .unknown
+            .iter()
+            .filter(|removal| !removal.parts.is_empty());
+        owners.map(|removal| removal.subject)
+    }
+
     /// Returns the removals for the next pass, or `None` if it must check all of them.
     pub(super) fn into_unfinished(mut self) -> Option<Unfinished> {
         // The missing records of an owner may name other removed nodes as its voters.
-        if self.unknown.iter().any(|removal| !removal.parts.is_empty()) {
+        if self.owners_with_gaps().next().is_some() {
             return None;
         }
 
