@@ -1,47 +1,29 @@
 //! `weft compose`: puts a project's networks on weft, and then becomes the real Compose.
+//! weft-compose makes the decisions.
 //!
 //! | file | content |
 //! |---|---|
-//! | `arguments.rs` | the parts of Compose's command line that weft needs |
-//! | `program.rs`, `model.rs` | runs Compose, and reads the project as Compose understands it |
-//! | `networks.rs`, `services.rs` | decides what the project needs, and what can't span hosts |
-//! | `keys.rs` | keys of the file that have no effect |
-//! | `findings.rs`, `renumber.rs`, `override_file.rs` | the report, with an override file that would work |
-//! | `plan.rs`, `constraints.rs`, `definitions.rs`, `storage.rs` | which services start here, and what the user must know |
+//! | `program.rs` | runs Compose |
 //! | `claim.rs` | agrees on the plan with the other hosts |
-//! | `dependencies.rs`, `waiting.rs`, `rows.rs` | waits for services on other hosts |
+//! | `waiting.rs` | waits for services on other hosts |
 //! | `elsewhere.rs` | notes on containers that a command does not reach |
 //! | `exposure.rs` | notes on ports that open on public hosts |
 //! | `update.rs`, `replicas.rs`, `docker.rs` | drains and replaces running containers |
 //! | `vips.rs` | virtual IPs for `endpoint_mode: vip` |
 //! | `start.rs`, `orphans.rs`, `resume.rs`, `stop.rs`, `vacate.rs`, `release.rs`, `list.rs` | the commands |
 
-mod arguments;
 mod claim;
-mod constraints;
-mod definitions;
-mod dependencies;
 mod docker;
 mod elsewhere;
 mod exposure;
-mod findings;
-mod keys;
 mod list;
-mod model;
-mod networks;
 mod orphans;
-mod override_file;
-mod plan;
 mod program;
 mod release;
-mod renumber;
 mod replicas;
 mod resume;
-mod rows;
-mod services;
 mod start;
 mod stop;
-mod storage;
 mod update;
 mod vacate;
 mod vips;
@@ -52,11 +34,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use weft_compose::arguments::{Arguments, StartKind, Verb};
 use weft_host::config::typed::{self, TimeError};
 
 use crate::client::Client;
 use crate::remote::DEFERRED_STATUS;
-use arguments::{Arguments, StartKind, Verb};
 use program::Compose;
 use update::ComposeFailed;
 use waiting::Deferred;

@@ -4,8 +4,7 @@ use std::net::IpAddr;
 
 use weft_model::objects::{Endpoint, Member, Role, Service};
 pub use weft_model::owner::Addresses;
-use weft_model::view::View;
-use weft_model::{Label, NodeId};
+use weft_model::view::{View, node_name};
 
 /// Returns the name of an endpoint. A host's own endpoint has the host's name.
 #[deny(clippy::wildcard_enum_match_arm)]
@@ -35,12 +34,4 @@ pub fn service_at(view: &View, ip: IpAddr) -> Option<&Service> {
 pub fn host_endpoint<'a>(view: &'a View, host: &Member) -> Option<&'a Endpoint> {
     let mut host_endpoints = view.endpoints.iter();
     host_endpoints.find(|e| e.is_host() && e.node == host.id)
-}
-
-/// Returns a member's name, or its short id while the name is unknown. A short id is a valid label.
-pub fn node_name(view: &View, id: &NodeId) -> Label {
-    match view.member(id) {
-        Some(member) => member.name.clone(),
-        None => Label::parse(&id.short()).expect("base32 in lower case is a label"),
-    }
 }

@@ -33,7 +33,7 @@ mod mounts;
 mod networks;
 mod plugin;
 mod ports;
-pub mod projects;
+mod projects;
 mod replicas;
 mod scopes;
 mod sidecars;
@@ -53,7 +53,6 @@ use crate::publish::Publisher;
 use crate::store::disk::Disk;
 
 pub use away::{COMMAND, FORGET, forget_networks, serve};
-pub use mounts::is_data_directory;
 pub use networks::Disconnected;
 pub use state::DockerState;
 pub use watch::{open_socket, watch};

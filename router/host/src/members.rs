@@ -13,6 +13,7 @@ use weft_core::node::{Command, CommandError, Reply};
 use weft_model::NodeId;
 use weft_model::diagnostics::{MAX_DIAGNOSTICS, Observations, Question};
 use weft_model::objects::{Abilities, Liveness};
+use weft_model::text::plain;
 use weft_model::view::View;
 
 use crate::core_thread::Core;
@@ -204,17 +205,6 @@ pub fn portion<T: Serialize>(elements: impl IntoIterator<Item = T>) -> Vec<u8> {
     }
     bytes.push(b']');
     bytes
-}
-
-/// Removes control characters from another host's text, which could manipulate a terminal.
-pub fn clean(text: &mut String) {
-    text.retain(|c| !c.is_control());
-}
-
-/// Like [`clean`], by value.
-pub fn plain(mut text: String) -> String {
-    clean(&mut text);
-    text
 }
 
 /// Encodes the steps in one packet. If they don't fit, drops successful steps first, then the last

@@ -14,10 +14,9 @@ use weft_model::objects::{
 };
 use weft_model::path::{Path, PathState};
 use weft_model::underlay::{Offload, OffloadState, UnderlayAddr};
-use weft_model::view::{Admitted, PeerView, View};
+use weft_model::view::{Admitted, PeerView, View, node_name};
 use weft_model::{Label, NodeId};
 
-use crate::address_owner::node_name;
 use crate::containers::attachments::Attachments;
 use crate::core_thread::Clock;
 use crate::warning::ports_held;

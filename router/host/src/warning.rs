@@ -3,7 +3,6 @@
 mod class;
 mod held_ports;
 pub mod policy;
-pub mod project;
 pub mod shared_names;
 pub mod stack;
 
@@ -18,15 +17,15 @@ use ipnet::Ipv4Net;
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use serde_json::Value;
+use weft_compose::warning::ProjectWarning;
 use weft_kernel::KernelWarning;
 use weft_model::control::Warning;
 use weft_model::objects::{Abilities, ClosedPorts, Liveness, Member, Rate};
-use weft_model::view::{Blocked, View};
+use weft_model::view::{Blocked, View, node_name};
 use weft_model::waits::{Usage, Wait};
 use weft_model::warning::{Class, Classified, ClusterWarning, Node};
 use weft_model::{EndpointId, Label, NodeId, NodeName, Proto, ServiceName, command};
 
-use crate::address_owner::node_name;
 pub(crate) use held_ports::ports_held;
 use policy::PolicyWarning;
 
@@ -172,7 +171,7 @@ pub enum DaemonWarning {
     #[serde(untagged)]
     Stack(stack::StackWarning),
     #[serde(untagged)]
-    Project(project::ProjectWarning),
+    Project(ProjectWarning),
     #[serde(untagged)]
     Wait(Wait),
     #[serde(untagged)]

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::spawn_blocking;
-use weft_host::address_owner::{host_endpoint, node_name};
+use weft_host::address_owner::host_endpoint;
 use weft_host::core_thread::Core;
 use weft_host::error::ApiError;
 use weft_host::packets::Packets;
@@ -33,7 +33,7 @@ use weft_model::diagnostics::bench::{
     Bench, BenchRequest, DEFAULT_SECONDS, FarEnd, MAX_SECONDS, Progress, Served,
 };
 use weft_model::objects::{Abilities, Liveness};
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 use weft_model::{ErrorKind, NodeId, command, refers_to_node};
 
 pub use far_end::Refusal;

@@ -19,10 +19,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
-use weft_host::address_owner::node_name;
 use weft_host::core_thread::{Clock, Core};
 use weft_host::error::ApiError;
-use weft_host::members::{MAX_ELEMENT, clean, portion};
+use weft_host::members::{MAX_ELEMENT, portion};
 use weft_host::packets::Packets;
 use weft_host::reconcile::thread::Kernel;
 use weft_host::rows;
@@ -32,7 +31,8 @@ use weft_model::control::Warning;
 use weft_model::diagnostics::Question;
 use weft_model::events::{Event, Events, EventsRequest, MAX_WAIT_MS};
 use weft_model::objects::Liveness;
-use weft_model::view::View;
+use weft_model::text::clean;
+use weft_model::view::{View, node_name};
 
 use changes::Snapshot;
 use journal::Journal;

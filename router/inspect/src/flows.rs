@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::task::spawn_blocking;
-use weft_host::address_owner::{called, node_name};
+use weft_host::address_owner::called;
 use weft_host::containers::Containers;
 use weft_host::core_thread::Core;
 use weft_host::error::ApiError;
@@ -29,7 +29,7 @@ use weft_model::flows::{FlowRow, Party};
 use weft_model::host::Tracked;
 use weft_model::objects::Endpoint;
 use weft_model::owner::{Addresses, Owner, Via};
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 use weft_model::{Label, Proto, ServiceName};
 
 use backends::Backends;

@@ -8,11 +8,12 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use weft_host::core_thread::Core;
-use weft_host::members::{MAX_CONCURRENT, clean, plain};
+use weft_host::members::MAX_CONCURRENT;
 use weft_model::control::{Severity, Status, Warning};
 use weft_model::diagnostics::{MAX_DIAGNOSTICS, Question, StatusPart};
 use weft_model::objects::{Abilities, Liveness};
 use weft_model::shell::is_harmless;
+use weft_model::text::{clean, plain};
 use weft_model::view::View;
 use weft_model::{Label, NodeId};
 

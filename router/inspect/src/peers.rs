@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_host::address_owner::node_name;
 use weft_host::core_thread::Core;
 use weft_host::error::ApiError;
-use weft_host::members::{Answers, plain, portion};
+use weft_host::members::{Answers, portion};
 use weft_host::packets::Packets;
 use weft_host::rows;
 use weft_kernel::{WeftNetns, nft};
@@ -17,7 +16,8 @@ use weft_model::control::PeerRow;
 use weft_model::diagnostics::Question;
 use weft_model::diagnostics::mesh::{HostPath, Mesh, Reached};
 use weft_model::objects::Liveness;
-use weft_model::view::View;
+use weft_model::text::plain;
+use weft_model::view::{View, node_name};
 
 /// Limit for the number of hosts in an answer. The connections between more would exceed what a
 /// command can read.

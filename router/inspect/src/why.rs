@@ -30,13 +30,11 @@ use std::sync::Arc;
 
 use tokio::task::JoinSet;
 use weft_dns::zone::{Project, Reason};
-use weft_host::address_owner::node_name;
 use weft_host::containers::Containers;
 use weft_host::containers::names_inside::NamesInside;
 use weft_host::core_thread::Core;
 use weft_host::error::ApiError;
 use weft_host::external::Externals;
-use weft_host::members::clean;
 use weft_host::packets::Packets;
 use weft_host::policy::commands::resolve;
 use weft_host::policy::routes;
@@ -55,7 +53,8 @@ use weft_model::explain::Facts;
 use weft_model::objects::{Abilities, Domain, Liveness, Published};
 use weft_model::reach::Traffic;
 use weft_model::shell::is_harmless;
-use weft_model::view::View;
+use weft_model::text::clean;
+use weft_model::view::{View, node_name};
 use weft_model::warning::ClusterWarning;
 use weft_model::{ErrorKind, Proto};
 

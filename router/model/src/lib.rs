@@ -45,6 +45,7 @@ pub mod shell;
 pub mod sorted_diff;
 pub mod suggestions;
 pub mod tap;
+pub mod text;
 mod time;
 mod token_bucket;
 mod traffic;

@@ -177,6 +177,14 @@ pub struct Blocked {
     pub prefixes: Vec<Ipv4Net>,
 }
 
+/// Returns a member's name, or its short id while the name is unknown. A short id is a valid label.
+pub fn node_name(view: &View, id: &NodeId) -> NodeName {
+    match view.member(id) {
+        Some(member) => member.name.clone(),
+        None => NodeName::parse(&id.short()).expect("base32 in lower case is a label"),
+    }
+}
+
 impl View {
     /// The view of a node without any records. Tests start with it.
     pub fn empty(me: NodeId, cluster: ClusterId, plan: AddressPlan) -> Self {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, bail};
+use weft_compose::warning::joined;
 use weft_host::external::missing_version;
-use weft_host::warning::project::joined;
 use weft_model::control::Warning;
 use weft_model::objects::{
     ALLOW_FROM_LABEL, Check, Choice, ConnectionReport, ContainerPorts, Endpoint, EndpointRow,

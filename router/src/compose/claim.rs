@@ -3,15 +3,15 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use weft_compose::arguments::{Arguments, StartKind};
+use weft_compose::constraints;
+use weft_compose::dependencies::awaited;
+use weft_compose::model::Model;
+use weft_compose::plan::{Concern, Decision, Plan, Request};
+use weft_compose::verdict::{Verdict, verdict};
 use weft_model::compose::{ClaimRequest, Claimed, PlanRequest, ProjectState};
 
-use super::arguments::{Arguments, StartKind};
-use super::constraints;
-use super::dependencies::awaited;
 use super::list::project_state;
-use super::model::Model;
-use super::plan::{Concern, Decision, Plan, Request};
-use super::waiting::{Verdict, verdict};
 use crate::client::Client;
 use crate::consent::confirm;
 use crate::show;

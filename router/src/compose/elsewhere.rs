@@ -3,17 +3,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use weft_host::members::plain;
-use weft_host::warning::project::paused_text;
+use weft_compose::arguments::Arguments;
+use weft_compose::model::{Condition, Model, Port};
+use weft_compose::rows::{local_row, rows_of};
+use weft_compose::warning::paused_text;
 use weft_model::command;
 use weft_model::compose::ProjectState;
 use weft_model::objects::ServiceState;
+use weft_model::text::plain;
 
-use super::arguments::Arguments;
 use super::list::{project_name, project_path};
-use super::model::{Condition, Model, Port};
 use super::program::{Compose, is_pipe};
-use super::rows::{local_row, rows_of};
 use crate::client::Client;
 
 /// The commands must also work while the daemon is down or hangs.

@@ -5,13 +5,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
+use weft_compose::arguments::Arguments;
+use weft_compose::rows::{all_rows, rows_of};
 use weft_model::compose::{ProjectState, ServiceOnHost};
 use weft_model::homes::Copies;
 use weft_model::objects::ContainerPorts;
 
-use super::arguments::Arguments;
 use super::program::Compose;
-use super::rows::{all_rows, rows_of};
 use crate::client::Client;
 use crate::show;
 

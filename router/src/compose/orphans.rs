@@ -3,12 +3,12 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
+use weft_compose::arguments::Arguments;
+use weft_compose::model::Model;
 use weft_model::command;
 use weft_model::compose::ProjectState;
 use weft_model::objects::ServiceState;
 
-use super::arguments::Arguments;
-use super::model::Model;
 use super::program::Compose;
 
 /// Removes the containers of services that the file lacks, or says how to do that.

@@ -12,9 +12,8 @@ use std::process::{Command, ExitCode, Output, Stdio};
 
 use anyhow::{Context, Result, anyhow, bail};
 use nix::sys::memfd::{MFdFlags, memfd_create};
-
-use super::arguments::Arguments;
-use super::model::Model;
+use weft_compose::arguments::Arguments;
+use weft_compose::model::Model;
 
 /// Directories in which Docker's command line finds its plugins, besides the user's own.
 const PLUGIN_DIRECTORIES: [&str; 5] = [

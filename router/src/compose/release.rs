@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
+use weft_compose::arguments::Arguments;
+use weft_compose::networks::bridge;
 use weft_model::compose::{LeaveRequest, Left};
 
-use super::arguments::Arguments;
 use super::list::project_state;
-use super::networks::bridge;
 use super::program::Compose;
 use super::start::request_move;
 use super::vips;

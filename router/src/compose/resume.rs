@@ -3,13 +3,13 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
+use weft_compose::arguments::Arguments;
+use weft_compose::dependencies::awaited;
+use weft_compose::rows::{local_row, rows_of};
 
 use super::ComposeArgs;
-use super::arguments::Arguments;
-use super::dependencies::awaited;
 use super::list::project_state;
 use super::program::Compose;
-use super::rows::{local_row, rows_of};
 use super::waiting::Waiter;
 use crate::client::Client;
 

@@ -8,28 +8,29 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use weft_compose::arguments::{Arguments, StartKind};
+use weft_compose::dependencies::{awaited, awaited_at_end};
+use weft_compose::findings::Findings;
+use weft_compose::model::Model;
+use weft_compose::override_file;
+use weft_compose::plan::{Decision, Plan, Request};
+use weft_compose::rows::rows_of;
+use weft_compose::services::examine;
+use weft_compose::storage::filled_sources;
+use weft_compose::verdict::{Verdict, verdict};
 use weft_model::compose::{
     ContainerOwner, EngineState, HeldProject, HoldRequest, Moved, ProjectState,
 };
 
 use super::ComposeArgs;
-use super::arguments::{Arguments, StartKind};
 use super::claim::Claimant;
-use super::dependencies::{awaited, awaited_at_end};
 use super::elsewhere::{missed_restarts, unreachable_dependencies};
 use super::exposure;
-use super::findings::Findings;
-use super::model::Model;
 use super::orphans;
-use super::override_file;
-use super::plan::{Decision, Plan, Request};
 use super::program::Compose;
-use super::rows::rows_of;
-use super::services::examine;
-use super::storage::filled_sources;
 use super::update::{Prepared, Update};
 use super::vips;
-use super::waiting::{Deferred, Verdict, Waiter, verdict, whereabouts};
+use super::waiting::{Deferred, Waiter, whereabouts};
 use crate::client::{Client, WRITE_TIMEOUT};
 use crate::show;
 

@@ -4,9 +4,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
+use weft_compose::arguments::Arguments;
 use weft_model::compose::ProjectState;
 
-use super::arguments::Arguments;
 use super::program::Compose;
 use super::replicas::{Replicas, is_awaited};
 use super::vips;

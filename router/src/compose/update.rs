@@ -6,7 +6,6 @@
 //! ```
 
 mod overlap;
-mod start_first;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -14,16 +13,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
+use weft_compose::arguments::{Arguments, StartKind};
+use weft_compose::model::Model;
+use weft_compose::start_first::{self, Order, order};
 use weft_model::compose::Replica;
 
-use super::arguments::{Arguments, StartKind};
-use super::model::Model;
 use super::program::Compose;
 use super::replicas::{Replicas, is_awaited};
 use crate::client::Client;
 use overlap::Overlap;
-pub(super) use start_first::check_keys;
-use start_first::{Order, order};
 
 /// Flags that recreate the selected services although they are up to date.
 const FORCING: [&str; 3] = ["--force-recreate", "--renew-anon-volumes", "-V"];

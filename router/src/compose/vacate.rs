@@ -3,11 +3,11 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
+use weft_compose::arguments::Arguments;
 use weft_model::command;
 use weft_model::compose::{ProjectState, VacateRequest};
 use weft_model::objects::CopyState;
 
-use super::arguments::Arguments;
 use super::list::project_state;
 use super::program::Compose;
 use crate::client::Client;

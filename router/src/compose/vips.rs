@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use weft_host::warning::project::joined;
+use weft_compose::model::Model;
+use weft_compose::warning::joined;
 use weft_model::command;
 use weft_model::compose::{EngineState, ProjectState, ProjectVips};
 use weft_model::objects::{ProjectVip, ServiceSpec, ServiceState, query_name};
 
 use super::list::project_path;
-use super::model::Model;
 use crate::client::{Client, ClientError};
 
 fn read(client: &Client, project: &str) -> Result<ProjectVips, ClientError> {

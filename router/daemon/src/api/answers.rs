@@ -53,7 +53,8 @@ impl Daemon {
 
         let relays = self.publisher().relays().await;
         others.extend(relays.proxy_listeners().warnings(&view));
-        others.extend(weft_host::docker::projects::warnings(&view));
+        let of_projects = weft_compose::warning::of_view(&view);
+        others.extend(of_projects.into_iter().map(DaemonWarning::Project));
         let ports = self.publisher().publishing().await.table(&view);
         others.extend(weft_host::publish::warnings(&view, &ports));
         let of_pods = self.pod_warnings(&view).await;

@@ -20,7 +20,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixListener;
 use tracing::warn;
-use weft_host::address_owner::node_name;
 use weft_host::config::settings;
 use weft_host::error::ApiError;
 use weft_host::lost;
@@ -45,6 +44,7 @@ use weft_model::objects::{
 };
 use weft_model::ports::ExposureRequest;
 use weft_model::tap::TapRequest;
+use weft_model::view::node_name;
 use weft_model::{ErrorKind, Label, NameError};
 
 use crate::Daemon;

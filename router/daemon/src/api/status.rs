@@ -1,13 +1,12 @@
 //! Builds the answer for `weft status`.
 
 use weft_carrier::Dropped;
-use weft_host::address_owner::node_name;
 use weft_host::reconcile::thread::ReconcileStatus;
 use weft_host::rows;
 use weft_host::warning::{DaemonWarning, causes, drop_effects_of_removal, to_warning};
 use weft_model::control::{DnsCounters, Starting, Status, Warning};
 use weft_model::objects::Abilities;
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 use weft_model::warning::ClusterWarning;
 use weft_model::{Label, Now};
 

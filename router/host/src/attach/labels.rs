@@ -12,6 +12,7 @@ use weft_model::objects::{
     AttachRequest, Details, Endpoint, EndpointLabels, Engine, FULL_NAMES_LABEL, Labels,
     MAX_LABEL_BYTES, Target, default_network, label_bytes,
 };
+use weft_model::text::plain;
 use weft_model::view::View;
 use weft_model::{EndpointId, ErrorKind};
 
@@ -20,7 +21,6 @@ use crate::containers::attachments::{Attachment, Namespace};
 use crate::core_thread::Clock;
 use crate::engine;
 use crate::error::ApiError;
-use crate::members::plain;
 use crate::warning::stack::StackWarning;
 use crate::warning::{DaemonWarning, Reported};
 

@@ -16,6 +16,7 @@ use weft_model::labels::{NETWORK_LABEL, Selected};
 use weft_model::objects::{
     Endpoint, PORTS_LABEL, PROJECT_LABEL, PUBLISH_LABEL, WEFT_PREFIX, Which,
 };
+use weft_model::text::plain;
 use weft_model::view::View;
 use weft_model::{EndpointId, Label, NetworkName};
 
@@ -30,7 +31,6 @@ use super::{DRIVER, Driver, mounts, ports};
 use crate::containers::DriverEndpoints;
 use crate::containers::private_names::Inspection;
 use crate::error::{ApiError, unexpected};
-use crate::members::plain;
 use crate::warning::stack::StackWarning;
 
 /// Published ports on their way from one endpoint of a container to another.

@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use weft_model::diagnostics::{DetailsPart, MAX_DIAGNOSTICS, Question};
 use weft_model::objects::{Details, Liveness, MAX_LABEL_BYTES};
-use weft_model::view::View;
+use weft_model::text::plain;
+use weft_model::view::{View, node_name};
 use weft_model::{EndpointId, NodeId};
 
 use super::{QueryRefusal, RETRY_INTERVAL, list};
-use crate::address_owner::node_name;
 use crate::containers::Containers;
 use crate::core_thread::Core;
-use crate::members::{QueryError, plain};
+use crate::members::QueryError;
 use crate::warning::stack::StackWarning;
 
 /// Longest text of one container's details. JSON needs six bytes for a control character.

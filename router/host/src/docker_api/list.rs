@@ -10,11 +10,10 @@ use weft_model::objects::{
     Abilities, Condition, ContainerPorts, Details, Endpoint, Liveness, Role, Sidecar, WEFT_PREFIX,
     default_network,
 };
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 use weft_model::{EndpointId, NetworkName, NodeId, NodeName};
 
 use super::fetch::Key;
-use crate::address_owner::node_name;
 use crate::core_thread::Clock;
 use crate::engine::derived_id;
 use crate::engine::summary::{Membership, Summary};

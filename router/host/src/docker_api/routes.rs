@@ -12,13 +12,12 @@ use axum::{Extension, Json, Router, extract};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 
 use super::filters::{self, Filters};
 use super::list::List;
 use super::render::Client;
 use super::{DockerApi, NO_RIGHT, State, render};
-use crate::address_owner::node_name;
 use crate::containers::private_names::netns_at;
 use crate::system::clients::ClientPid;
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
+use weft_compose::mounts::is_anonymous;
 use weft_model::Proto;
 use weft_model::objects::{
     COMPOSE_SERVICE_LABEL, Condition, ContainerPorts, Details, ONE_OFF_LABEL, PROJECT_LABEL,
@@ -64,11 +65,6 @@ impl DataMount {
     pub(crate) fn is_lasting(&self) -> bool {
         !self.volume.as_deref().is_some_and(is_anonymous)
     }
-}
-
-/// The engine names an anonymous volume by a random id.
-pub(crate) fn is_anonymous(volume: &str) -> bool {
-    volume.len() == 64 && volume.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
 /// A container in one of the engine's networks.

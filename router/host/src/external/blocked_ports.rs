@@ -10,11 +10,10 @@ use std::time::{Duration, Instant};
 use tokio::task::spawn_blocking;
 use weft_model::EndpointId;
 use weft_model::objects::{Endpoint, Probe};
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 
 use super::Externals;
 use super::probing::{self, MAX_PROBES};
-use crate::address_owner::node_name;
 
 /// Shorter than the 10 s for which the kernel remembers a requested port.
 const INTERVAL: Duration = Duration::from_secs(3);

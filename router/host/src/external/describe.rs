@@ -6,10 +6,9 @@ use ipnet::IpNet;
 use weft_kernel::KernelWarning;
 use weft_model::command;
 use weft_model::objects::{Endpoint, ExternalAttached};
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 
 use super::{Externals, missing_version, probing, warnings};
-use crate::address_owner::node_name;
 use crate::system::probe;
 
 impl Externals {

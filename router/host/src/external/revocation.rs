@@ -12,11 +12,10 @@ use weft_model::diagnostics::Question;
 use weft_model::objects::{
     Abilities, DeviceReport, DeviceRow, Endpoint, EndpointRow, Presence, PublicKey, Revoked, Which,
 };
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 use weft_model::{EndpointId, ErrorKind, Label, NodeId, command};
 
 use super::Externals;
-use crate::address_owner::node_name;
 use crate::error::ApiError;
 use crate::members::portion;
 

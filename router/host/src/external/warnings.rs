@@ -1,11 +1,10 @@
 //! Warnings about external endpoints.
 
 use weft_model::objects::{Abilities, Endpoint, default_network};
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 use weft_model::{NodeId, command};
 
 use super::{Externals, request};
-use crate::address_owner::node_name;
 use crate::warning::DaemonWarning;
 use crate::warning::stack::StackWarning;
 

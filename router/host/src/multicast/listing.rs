@@ -6,9 +6,7 @@ use std::net::IpAddr;
 use weft_model::NetworkName;
 use weft_model::multicast::{GroupMember, GroupRow, containers};
 use weft_model::objects::{Endpoint, Groups, is_for_all};
-use weft_model::view::View;
-
-use crate::address_owner::node_name;
+use weft_model::view::{View, node_name};
 
 /// Stands for all groups.
 const WILDCARD: &str = "*";

@@ -16,15 +16,15 @@ use weft_model::objects::{
 };
 use weft_model::rule_advice::{is_in_cluster, notes, objection};
 use weft_model::suggestions::{qualify, superseded_by};
-use weft_model::view::View;
+use weft_model::text::clean;
+use weft_model::view::{View, node_name};
 use weft_model::{ErrorKind, NodeId};
 
 use super::routes;
-use crate::address_owner::node_name;
 use crate::containers::Containers;
 use crate::core_thread::Core;
 use crate::error::ApiError;
-use crate::members::{clean, portion};
+use crate::members::portion;
 use crate::reconcile::thread::Kernel;
 use crate::system::lookup;
 

@@ -9,12 +9,11 @@ use weft_model::objects::{
     published_ports_text, read_container_ports,
 };
 use weft_model::ports::{Rejection, admit, newcomer};
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 
 use super::runtime_ports::PODMAN_MONITOR;
 use super::sockets::program_at;
 use super::{Publisher, is_here};
-use crate::address_owner::node_name;
 use crate::error::ApiError;
 
 /// The program that starts a container, as far as it binds the container's ports.

@@ -4,11 +4,12 @@ use weft_model::NodeId;
 use weft_model::diagnostics::Question;
 use weft_model::objects::Abilities;
 use weft_model::ports::rows::{self, HostRow, PortList, PortState};
+use weft_model::text::clean;
 use weft_model::view::View;
 
 use super::{Publisher, is_here};
 use crate::error::ApiError;
-use crate::members::{clean, portion};
+use crate::members::portion;
 
 impl Publisher {
     pub async fn list(&self) -> Result<PortList, ApiError> {

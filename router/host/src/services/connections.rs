@@ -18,10 +18,11 @@ use tracing::debug;
 use weft_model::NodeId;
 use weft_model::diagnostics::Question;
 use weft_model::objects::{Abilities, BackendPorts, Sent};
+use weft_model::text::plain;
 use weft_model::view::View;
 
 use super::Services;
-use crate::members::{MAX_CONCURRENT, plain};
+use crate::members::MAX_CONCURRENT;
 
 /// Backends in one question. It and its answer each fit a datagram.
 const PER_QUESTION: usize = 14;

@@ -20,14 +20,13 @@ use weft_model::diagnostics::Question;
 use weft_model::objects::{
     Abilities, DrainRequest, Drained, DrainedRow, Endpoint, Liveness, ToDrain, Which,
 };
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 
 use self::chosen::{Chosen, chosen};
 pub use self::open::EnteredConnections;
 use self::open::{Served, count_forwarded, count_udp_flows, udp_targets};
 use super::Services;
 use super::proxies::LateProxies;
-use crate::address_owner::node_name;
 use crate::containers::attachments::Attachment;
 use crate::containers::stops::{StopCause, Until};
 use crate::error::ApiError;

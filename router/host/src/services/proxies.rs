@@ -7,10 +7,9 @@ use tokio::time::{sleep, timeout};
 use weft_model::NodeId;
 use weft_model::diagnostics::{Question, Readers};
 use weft_model::objects::Abilities;
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 
 use super::Services;
-use crate::address_owner::node_name;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

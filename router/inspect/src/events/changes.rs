@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_host::address_owner::node_name;
 use weft_host::rows::describe_path;
 use weft_kernel::Part;
 use weft_model::control::{PeerRow, Warning};
 use weft_model::objects::{CheckResult, Condition, Endpoint, Liveness, Service};
-use weft_model::view::{View, changed_services};
+use weft_model::view::{View, changed_services, node_name};
 use weft_model::{EndpointId, Label, NodeId, ServiceName};
 
 use super::kind::EventKind;

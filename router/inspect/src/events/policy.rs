@@ -1,9 +1,8 @@
 //! Derives events from the changes of the policy between two views.
 
-use weft_host::address_owner::node_name;
 use weft_model::objects::{Kind, ModeSpec, PolicyChange, PolicyMode, label_key};
 use weft_model::sorted_diff::differing;
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 
 use super::EventKind;
 

@@ -17,11 +17,10 @@ use tokio::net::UdpSocket;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::{info, warn};
-use weft_host::address_owner::node_name;
 use weft_host::core_thread::Core;
 use weft_host::reconcile::thread::Kernel;
 use weft_kernel::{ConnectionCounters, CountedConnection, WeftNetns};
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 
 use self::message::{Record, Writer};
 use self::meter::Meter;

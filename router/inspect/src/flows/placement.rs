@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use weft_host::address_owner::{called, node_name};
+use weft_host::address_owner::called;
 use weft_host::error::ApiError;
 use weft_host::members::portion;
 use weft_kernel::TcpFlow;
@@ -16,7 +16,7 @@ use weft_model::diagnostics::Question;
 use weft_model::diagnostics::mesh::Reached;
 use weft_model::diagnostics::placement::{Hint, PairTraffic, Placement, PlacementRequest};
 use weft_model::objects::Endpoint;
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 use weft_model::{ErrorKind, NodeId};
 
 use super::{Flows, is_cluster};

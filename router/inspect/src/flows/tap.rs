@@ -1,12 +1,11 @@
 //! Finds the interface for `weft tap`, and records its use as an event.
 
-use weft_host::address_owner::node_name;
 use weft_host::error::ApiError;
 use weft_kernel::veth_name;
 use weft_model::layout::{container_mac, peer_mac, vxlan_mac};
 use weft_model::objects::Endpoint;
 use weft_model::tap::{Tap, TapRequest};
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 use weft_model::{ErrorKind, command, refers_to_node};
 
 use crate::events::{EventKind, EventLog};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::task::{JoinHandle, spawn_blocking};
 use weft_core::node::CommandError;
-use weft_host::address_owner::{endpoint_at, node_name};
+use weft_host::address_owner::endpoint_at;
 use weft_host::core_thread::Clock;
 use weft_host::system::listeners::{self, Acceptance};
 use weft_host::system::lookup;
@@ -19,7 +19,7 @@ use weft_kernel::{Defect, KernelWarning};
 use weft_model::diagnostics::{Observations, PathCheck, PathRole, Step};
 use weft_model::objects::Endpoint;
 use weft_model::reach::{Open, Traffic, reach, reach_with};
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 use weft_model::{NodeName, Proto, ServiceName, command};
 
 use super::fault::{Fault, is_table_full};

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use weft_host::address_owner::{endpoint_at, node_name};
+use weft_host::address_owner::endpoint_at;
 use weft_kubernetes::Controller;
 use weft_kubernetes::services::{self, Frontend, Route};
 use weft_model::diagnostics::PathRole;
@@ -10,7 +10,7 @@ use weft_model::explain::Facts;
 use weft_model::isolation::{Port, Transport};
 use weft_model::objects::Endpoint;
 use weft_model::reach::Traffic;
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 use weft_model::{NodeId, Proto};
 
 use super::fault::Fault;

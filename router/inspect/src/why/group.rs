@@ -2,12 +2,11 @@
 
 use std::net::IpAddr;
 
-use weft_host::address_owner::node_name;
 use weft_model::diagnostics::{Why, WhyRequest};
 use weft_model::multicast::{Destination, containers, receivers};
 use weft_model::objects::{Abilities, Endpoint, is_group};
 use weft_model::reach::Traffic;
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 use weft_model::{Proto, command};
 
 use super::fault::Fault;

@@ -2,14 +2,14 @@
 
 use std::net::IpAddr;
 
-use weft_host::address_owner::{host_endpoint, node_name};
+use weft_host::address_owner::host_endpoint;
 use weft_kubernetes::{Controller, Decision};
 use weft_model::diagnostics::Step;
 use weft_model::isolation::{Direction, Port};
 use weft_model::nftables::Family;
 use weft_model::objects::{Abilities, Endpoint};
 use weft_model::reach::Traffic;
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 
 use super::fault::Fault;
 use super::parties::{self, Sender};

@@ -5,8 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use weft_dns::zone::{Project, Reason, Resolution, Target};
-use weft_host::address_owner::{endpoint_at, host_endpoint, node_name, service_at};
-use weft_host::members::plain;
+use weft_host::address_owner::{endpoint_at, host_endpoint, service_at};
 use weft_model::explain::{Attempt, Facts, own_project};
 use weft_model::objects::{
     Domain, Endpoint, Liveness, Member, QualifiedName, Role, Selector, Service,
@@ -14,7 +13,8 @@ use weft_model::objects::{
 use weft_model::ports::predicted;
 use weft_model::reach::Traffic;
 use weft_model::shared_names::SharedName;
-use weft_model::view::{Away, View};
+use weft_model::text::plain;
+use weft_model::view::{Away, View, node_name};
 use weft_model::{Label, refers_to_node};
 
 use super::fault::Fault;

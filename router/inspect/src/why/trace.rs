@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use weft_host::address_owner::{host_endpoint, node_name};
+use weft_host::address_owner::host_endpoint;
 use weft_model::diagnostics::{PathCheck, PathRole, Step};
 use weft_model::explain::{Attempt, Facts, bypass};
 use weft_model::objects::{
@@ -11,7 +11,7 @@ use weft_model::objects::{
     write_host_ports,
 };
 use weft_model::reach::{Closed, Open, Traffic, reach};
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 use weft_model::{NodeId, Proto, ServiceName, command};
 
 use super::external;

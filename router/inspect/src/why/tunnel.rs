@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use weft_host::address_owner::{host_endpoint, node_name};
+use weft_host::address_owner::host_endpoint;
 use weft_host::rows;
 use weft_host::rows::describe_path;
 use weft_host::warning::to_warning;
@@ -12,7 +12,7 @@ use weft_model::NodeId;
 use weft_model::control::PeerRow;
 use weft_model::diagnostics::Step;
 use weft_model::reach::Open;
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 use weft_model::warning::ClusterWarning;
 
 use super::Tracer;

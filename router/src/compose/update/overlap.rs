@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use anyhow::{Result, bail};
+use weft_compose::start_first::monitor;
 use weft_model::compose::Replica;
 
-use super::start_first::monitor;
 use super::{Update, ids};
 use crate::compose::docker;
 use crate::compose::replicas::Replicas;

@@ -10,7 +10,6 @@ use anyhow::{Result, anyhow, bail};
 use tokio::sync::mpsc;
 use tracing::warn;
 use weft_core::node::{Command, Reply};
-use weft_host::address_owner::node_name;
 use weft_host::config::{UpConfig, settings};
 use weft_host::containers::Containers;
 use weft_host::containers::attachments::Attachments;
@@ -33,7 +32,7 @@ use weft_kubernetes::{Controller, saved};
 use weft_model::control::SOCKET;
 use weft_model::isolation::Isolation;
 use weft_model::objects::{EPHEMERAL_LABEL, EndpointKind, Liveness, default_network};
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 
 use super::connected::Network;
 use super::joined::{Joined, log_warnings};

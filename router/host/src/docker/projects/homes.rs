@@ -5,12 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use weft_compose::ledger::{Facts, FoundProjects, Ledger, Project};
 use weft_core::store::{Batch, Stored, Table};
 use weft_model::compose::HeldProject;
 use weft_model::objects::{Announcement, ServiceState, StorageId};
 use weft_model::view::View;
 
-use super::ledger::{Facts, FoundProjects, Ledger, Project};
 use super::parts::is_in_cluster;
 use crate::docker::mounts::PROJECT_DIRECTORY_LABEL;
 use crate::docker::stored::{read_rows, replace_rows};
@@ -123,4 +123,18 @@ fn directory_id(container: &Summary, path: &str) -> StorageId {
     let project = container.details.labels.get(PROJECT_DIRECTORY_LABEL);
     let relative = project.and_then(|project| Path::new(path).strip_prefix(project).ok()?.to_str());
     StorageId::of_directory(relative.unwrap_or(path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_row_keeps_its_format() {
+        crate::vectors::unchanged::<Project>("homes.json");
+
+        let row = include_str!("../../../../../tests/vectors/homes.json").trim();
+        let project: Project = serde_json::from_str(row).unwrap();
+        assert_eq!(serde_json::to_string(&project).unwrap(), row);
+    }
 }

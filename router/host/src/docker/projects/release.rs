@@ -7,10 +7,9 @@ use std::sync::Arc;
 use weft_model::compose::{BridgeSpec, HeldNetwork, HeldProject, LeaveRequest};
 use weft_model::objects::{ContainerPorts, Endpoint, Published};
 use weft_model::ports::PortTable;
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 
 use super::moving::strangers;
-use crate::address_owner::node_name;
 use crate::engine::summary::Summary;
 
 pub(super) struct Release<'a> {

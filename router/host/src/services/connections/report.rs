@@ -6,10 +6,9 @@ use weft_model::diagnostics::Question;
 use weft_model::objects::{
     BackendConnections, BackendPorts, ConnectionReport, Connections, Endpoint, Sent, Service, Span,
 };
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 use weft_model::{EndpointId, ServiceName};
 
-use crate::address_owner::node_name;
 use crate::error::ApiError;
 use crate::services::Services;
 

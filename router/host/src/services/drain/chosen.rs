@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 
 use weft_model::objects::{Endpoint, ToDrain};
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 use weft_model::{EndpointId, ErrorKind, NodeId, refers_to_node};
 
 use super::open::{Forwarded, Served};
-use crate::address_owner::node_name;
 use crate::error::ApiError;
 use crate::services::proxies;
 

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use weft_host::address_owner::called;
-use weft_host::members::plain;
 use weft_model::objects::{Endpoint, POD_NAMESPACE_LABEL, PolicyMode, QualifiedName, Selector};
 use weft_model::reach::{Closed, Open, Traffic, admitted, reach};
 use weft_model::rule_advice::{allowing, service_selector};
+use weft_model::text::plain;
 use weft_model::view::View;
 use weft_model::{Proto, command};
 

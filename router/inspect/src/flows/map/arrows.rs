@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use weft_host::address_owner::{host_endpoint, node_name};
+use weft_host::address_owner::host_endpoint;
 use weft_model::objects::Endpoint;
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 use weft_model::{NodeId, Proto};
 
 use super::access::{Access, Connection};

@@ -4,13 +4,13 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use weft_host::address_owner::{called, node_name};
-use weft_host::members::plain;
+use weft_host::address_owner::called;
 use weft_model::objects::{
     COMPOSE_SERVICE_LABEL, Condition, Endpoint, POD_NAMESPACE_LABEL, Role, SERVICE_TAG_LABEL,
     Service, service_tag,
 };
-use weft_model::view::View;
+use weft_model::text::plain;
+use weft_model::view::{View, node_name};
 use weft_model::{EndpointId, Label};
 
 use super::data::{BoxKind, Group, GroupKind, MapBox, Replica};

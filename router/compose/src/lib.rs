@@ -1,0 +1,43 @@
+//! Decisions about Compose projects, for `weft compose` and for the daemon.
+//!
+//! | file | content |
+//! |---|---|
+//! | `arguments.rs`, `model.rs` | Compose's command line, and the project as Compose understands it |
+//! | `networks.rs`, `services.rs` | what the project needs, and what can't span hosts |
+//! | `keys.rs` | keys of the file that have no effect |
+//! | `findings.rs`, `renumber.rs`, `override_file.rs` | the report, with an override file that would work |
+//! | `plan.rs`, `constraints.rs`, `definitions.rs`, `storage.rs` | which services start here, and what the user must know |
+//! | `dependencies.rs`, `verdict.rs` | which services on other hosts to wait for, and until when |
+//! | `replicas.rs`, `start_first.rs` | which containers to drain, and whether a new one may run beside the old one |
+//! | `ledger.rs`, `mounts.rs` | which services belong to this host, and which copies its clients use |
+//! | `state.rs`, `rows.rs`, `warning.rs` | a project's services on all hosts |
+
+#![cfg_attr(
+    test,
+    allow(
+        clippy::from_iter_instead_of_collect,
+        reason = "tests may name the collection first"
+    )
+)]
+
+pub mod arguments;
+pub mod constraints;
+mod definitions;
+pub mod dependencies;
+pub mod findings;
+mod keys;
+pub mod ledger;
+pub mod model;
+pub mod mounts;
+pub mod networks;
+pub mod override_file;
+pub mod plan;
+mod renumber;
+pub mod replicas;
+pub mod rows;
+pub mod services;
+pub mod start_first;
+pub mod state;
+pub mod storage;
+pub mod verdict;
+pub mod warning;

@@ -1,0 +1,140 @@
+//! Decides which containers to drain, and when their successors serve.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_model::compose::Replica;
+use weft_model::objects::ServiceState;
+
+/// Servers that let the kernel choose a port get one from here on.
+const FIRST_RANDOM_PORT: u16 = 32_768;
+
+/// Returns how many containers of each service must serve before the next host may begin. `named`
+/// are the command's operands.
+pub fn needed_counts<'a>(before: &'a [Replica], named: &[String]) -> BTreeMap<&'a str, usize> {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for one in before.iter().filter(|one| one.is_ready) {
+        *counts.entry(&one.service).or_default() += 1;
+    }
+
+    // An earlier attempt may have failed here. The next host would then lose the last good replica.
+    for one in before.iter().filter(|one| one.is_served_elsewhere) {
+        // Higher numbers come from signals, as those of `stop`.
+        let is_wanted =
+            one.state.is_running() || matches!(one.state, ServiceState::Exited(1..=127));
+        if is_wanted && (named.is_empty() || named.contains(&one.service)) {
+            counts.entry(&one.service).or_insert(1);
+        }
+    }
+    counts
+}
+
+/// Returns the running containers among `ending` for which another replica remains.
+pub fn to_drain<'a>(all: &'a [Replica], ending: &BTreeSet<&str>) -> Vec<&'a Replica> {
+    let (ending, remaining): (Vec<&Replica>, Vec<&Replica>) =
+        all.iter().partition(|one| ending.contains(one.id.as_str()));
+    let has_local_substitute = |one: &Replica| {
+        let mut siblings = remaining
+            .iter()
+            .filter(|other| other.service == one.service);
+        siblings.any(|other| other.is_ready)
+    };
+
+    let running = ending.into_iter().filter(|one| one.state.is_running());
+    running
+        .filter(|one| one.has_remote_substitute || has_local_substitute(one))
+        .collect()
+}
+
+fn ports_before(replica: &Replica, before: &[Replica]) -> BTreeSet<u16> {
+    let earlier = before.iter().filter(|one| one.service == replica.service);
+    earlier.flat_map(|one| one.open_ports.clone()).collect()
+}
+
+/// Returns a port that the service had `before`, and that clients may reach by name. Without a
+/// check, only time tells whether an update has given it up.
+pub fn dropped_port(replica: &Replica, before: &[Replica]) -> Option<u16> {
+    let closed = &ports_before(replica, before) - &replica.open_ports;
+    let port = *closed.range(..FIRST_RANDOM_PORT).next()?;
+    (!replica.has_check).then_some(port)
+}
+
+/// Returns why a container does not serve yet as its service did `before`.
+pub fn lack(replica: Option<&Replica>, before: &[Replica], is_monitored: bool) -> Option<String> {
+    let Some(replica) = replica else {
+        return Some("has not started".to_owned());
+    };
+    let were_open = ports_before(replica, before);
+
+    // An update can change ports that no service leads to, and some servers choose them at random.
+    let closed = &(&were_open & &replica.balanced_ports) - &replica.open_ports;
+    let has_finished = were_open.is_empty() && replica.state == ServiceState::Exited(0);
+    let is_silent = !replica.has_check && replica.open_ports.is_empty();
+    let why = match closed.first() {
+        _ if has_finished && !is_monitored => return None,
+        Some(port) => return Some(format!("does not listen on port {port}")),
+        None if replica.open_ports.is_empty() && !were_open.is_empty() => "listens on no port",
+        None if !replica.is_ready && replica.has_check => "has not passed its health check",
+        None if !replica.is_ready => "is not ready",
+        None if is_silent && is_monitored => "must keep running for a moment",
+        None => return None,
+    };
+    Some(why.to_owned())
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    pub(crate) fn web(id: &str, open: &[u16]) -> Replica {
+        Replica {
+            id: id.to_owned(),
+            name: format!("shop-web-{id}"),
+            service: "web".to_owned(),
+            state: ServiceState::Running,
+            stop_timeout_secs: 10,
+            is_on_weft: true,
+            has_anonymous_volume: false,
+            has_remote_substitute: false,
+            is_served_elsewhere: false,
+            has_check: false,
+            is_ready: true,
+            open_ports: open.iter().copied().collect(),
+            balanced_ports: [80].into(),
+        }
+    }
+
+    #[test]
+    fn a_container_is_drained_only_if_another_replica_remains() {
+        let mut all = [web("1", &[80]), web("2", &[80])];
+        let count = |all: &[Replica], ending: &[&str]| {
+            to_drain(all, &ending.iter().copied().collect()).len()
+        };
+        assert_eq!([count(&all, &["1"]), count(&all, &["1", "2"])], [1, 0]);
+        all[0].has_remote_substitute = true;
+        assert_eq!(count(&all, &["1", "2"]), 1);
+    }
+
+    #[test]
+    fn a_broken_replica_is_awaited_only_if_the_next_host_has_a_good_one() {
+        let mut before = [web("1", &[])];
+        before[0].is_ready = false;
+        assert!(needed_counts(&before, &[]).is_empty());
+        before[0].is_served_elsewhere = true;
+        assert_eq!(needed_counts(&before, &[])["web"], 1);
+        assert!(needed_counts(&before, &["db".to_owned()]).is_empty());
+    }
+
+    #[test]
+    fn a_successor_needs_the_balanced_ports_that_were_open() {
+        let serves = |before: &[u16], now: &[u16]| {
+            lack(Some(&web("2", now)), &[web("1", before)], false).is_none()
+        };
+        assert!(serves(&[80, 41_234], &[80]) && serves(&[8000], &[9000]) && serves(&[], &[]));
+        assert!(!serves(&[80, 9090], &[9090]) && !serves(&[8000], &[]));
+        assert!(lack(Some(&web("2", &[])), &[], true).is_some());
+
+        let before = [web("1", &[8080, 9090, 41_234])];
+        assert_eq!(dropped_port(&web("2", &[9090]), &before), Some(8080));
+        assert_eq!(dropped_port(&web("2", &[8080, 9090]), &before), None);
+    }
+}

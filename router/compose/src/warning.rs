@@ -1,0 +1,205 @@
+//! Warnings about the data of Compose projects. Names come from other hosts, and can be any text.
+
+mod of_view;
+
+use std::fmt::{self, Display};
+
+use serde::Serialize;
+use weft_model::control::SubjectKind;
+use weft_model::homes::SplitVolume;
+use weft_model::shell::{ShellCommand, shown};
+use weft_model::warning::{Class, Classified};
+use weft_model::{NodeName, command};
+
+pub use of_view::of_view;
+
+/// The code of a warning is the variant's name in kebab case and never changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "code", rename_all = "kebab-case")]
+pub enum ProjectWarning {
+    /// A service with data has several copies, or only a spare one.
+    SecondCopy {
+        project: String,
+        service: String,
+        nodes: Vec<NodeName>,
+        /// Those of `nodes` whose copy no client uses.
+        spare: Vec<NodeName>,
+        /// The other copies each have their own clients.
+        divided: bool,
+    },
+    /// Copies with data are stopped while clients use another one.
+    CopyStopped {
+        project: String,
+        service: String,
+        nodes: Vec<NodeName>,
+    },
+    /// The host with the data of a service was removed from the cluster.
+    HomeLost { project: String, service: String },
+    VolumeSplit {
+        project: String,
+        #[serde(flatten)]
+        split: SplitVolume,
+    },
+}
+
+/// Returns a text such as `h1 and h2`.
+pub fn joined<'a>(nodes: impl IntoIterator<Item = &'a NodeName>) -> String {
+    let names: Vec<&str> = nodes.into_iter().map(NodeName::as_str).collect();
+    names.join(" and ")
+}
+
+/// Returns the command that starts a service on this host.
+pub fn starting(service: &str) -> ShellCommand {
+    command!("weft compose up -d").operand(service)
+}
+
+/// Returns the command that removes this host's containers of a service.
+pub fn removing(service: &str) -> ShellCommand {
+    command!("weft compose rm --stop").operand(service)
+}
+
+/// Describes what becomes of copies that are stopped beside a running one.
+pub fn paused_text(service: &str, hosts: &str) -> String {
+    let remove = removing(service);
+    let service = shown(service);
+    format!(
+        "{service} on {hosts} gets clients again whenever it starts, without the data that they \
+         write to the other copy. To retire it, run on {hosts}: {remove}"
+    )
+}
+
+/// Describes the problem and its remedies.
+pub fn split_text(split: &SplitVolume) -> String {
+    let SplitVolume {
+        volume,
+        service,
+        node,
+        other,
+        other_node,
+    } = split;
+    let [volume, service, other] = [volume, service, other].map(|name| shown(name));
+    format!(
+        "{service} on {node} and {other} on {other_node} share volume {volume}, but each host has \
+         its own; run both on one host"
+    )
+}
+
+impl Classified for ProjectWarning {
+    fn class(&self) -> Class {
+        match self {
+            Self::HomeLost { project, .. } => Class::ERROR.about(SubjectKind::Project, project),
+            Self::SecondCopy { project, .. } | Self::VolumeSplit { project, .. } => {
+                Class::WARNING.about(SubjectKind::Project, project)
+            }
+            Self::CopyStopped { project, .. } => Class::NOTE.about(SubjectKind::Project, project),
+        }
+    }
+}
+
+impl Display for ProjectWarning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::SecondCopy {
+                project,
+                service,
+                nodes,
+                spare,
+                divided,
+            } => {
+                let homes = joined(nodes.iter().filter(|node| !spare.contains(node)));
+                let up = starting(service);
+                let remove = removing(service);
+
+                write!(
+                    f,
+                    "service {} of project {} has ",
+                    shown(service),
+                    shown(project)
+                )?;
+                if *divided {
+                    write!(
+                        f,
+                        "separate data on {homes}, and each copy keeps its clients; choose one. \
+                         Stop the other copy, and then run on the host of the right one: {up}"
+                    )
+                } else if spare.is_empty() {
+                    write!(
+                        f,
+                        "containers on {homes}, each with its own data, and clients use all that \
+                         run. If that is intended, give it the label weft.replicated=true. \
+                         Otherwise run on the wrong host: {remove}"
+                    )
+                } else if homes.is_empty() {
+                    write!(
+                        f,
+                        "no home, only a spare copy on {}, which no client uses. To use its data, \
+                         run there: {up}",
+                        joined(spare)
+                    )
+                } else {
+                    write!(
+                        f,
+                        "a spare copy on {}, which no client uses; its home is {homes}. To give the \
+                         spare clients, run there: {up}; stop the home first, \
+                         unless both are to serve. If all copies are to serve, set the label \
+                         weft.replicated=true. To remove the spare: {remove}",
+                        joined(spare)
+                    )
+                }
+            }
+            Self::CopyStopped {
+                project,
+                service,
+                nodes,
+            } => {
+                write!(
+                    f,
+                    "in project {}, {}",
+                    shown(project),
+                    paused_text(service, &joined(nodes))
+                )
+            }
+            Self::HomeLost { project, service } => write!(
+                f,
+                "the data of service {service} of project {project} is on a host that was removed \
+                 from the cluster; run on the host that has this data or its backup: {up}",
+                service = shown(service),
+                project = shown(project),
+                up = starting(service)
+            ),
+            Self::VolumeSplit { project, split } => {
+                write!(f, "in project {}, {}", shown(project), split_text(split))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn another_host_s_names_appear_only_in_quotes(name in "[ -&(-Z]{0,6}; echo MARK") {
+            let nodes: Vec<NodeName> = vec!["h1".parse().unwrap(), "h2".parse().unwrap()];
+            let copies = |spares: usize, divided| ProjectWarning::SecondCopy {
+                project: name.clone(),
+                service: name.clone(),
+                nodes: nodes.clone(),
+                spare: nodes[..spares].to_vec(),
+                divided,
+            };
+            let lost = ProjectWarning::HomeLost { project: name.clone(), service: name.clone() };
+            let all = [copies(0, true), copies(0, false), copies(1, false), copies(2, false), lost];
+
+            let texts = all.iter().map(ToString::to_string);
+            for text in texts.chain([paused_text(&name, "h1")]) {
+                let quoted = format!("'{name}'");
+                prop_assert!(text.ends_with(&quoted), "{text}");
+                prop_assert!(!text.replace(&quoted, "").contains("MARK"), "{text}");
+            }
+        }
+    }
+}
