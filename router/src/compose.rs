@@ -34,10 +34,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use weft_client::Client;
 use weft_compose::arguments::{Arguments, StartKind, Verb};
 use weft_host::config::typed::{self, TimeError};
 
-use crate::client::Client;
 use crate::remote::DEFERRED_STATUS;
 use program::Compose;
 use update::ComposeFailed;

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use weft_client::{Client, ClientError};
 use weft_host::config::{FileConfig, Options, UpConfig, kernel_hostname};
 use weft_host::warning::to_warning;
 use weft_model::control::{PeerRow, Severity, Status, Warning};
@@ -16,7 +17,6 @@ use weft_model::objects::{NodeRow, ServiceSpec};
 use weft_model::ports::rows::PortList;
 use weft_model::warning::ClusterWarning;
 
-use crate::client::{Client, ClientError};
 pub(crate) use here::taken_ports;
 use warning::DoctorWarning;
 

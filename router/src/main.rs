@@ -10,7 +10,6 @@
 )]
 
 mod cli;
-mod client;
 mod compose;
 mod consent;
 mod demo;
@@ -20,7 +19,6 @@ mod process;
 mod remote;
 mod report;
 mod show;
-mod stuck;
 mod ui;
 
 use std::process::ExitCode;

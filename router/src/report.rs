@@ -13,10 +13,10 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::Value;
 use tar::{Builder, Header};
+use weft_client::Client;
 use weft_daemon::logfile;
 use weft_kernel::WeftNetns;
 
-use crate::client::Client;
 use crate::doctor::Diagnosis;
 use redacted::Redaction;
 

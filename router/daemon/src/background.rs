@@ -22,11 +22,11 @@ use ipnet::Ipv4Net;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use weft_host::config::UpConfig;
+use weft_host::system::starting::Notice;
 use weft_model::control::Starting;
 use weft_model::{NodeName, command};
 
 use crate::logfile;
-use crate::starting::Notice;
 
 /// Internal command of the child process.
 pub const COMMAND: &str = "background";

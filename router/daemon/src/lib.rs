@@ -8,7 +8,6 @@ mod lifecycle;
 pub mod logfile;
 mod parts;
 pub mod service;
-pub mod starting;
 #[cfg(test)]
 #[path = "../../host/src/vectors.rs"]
 #[expect(dead_code, reason = "the daemon has no format in values.txt")]

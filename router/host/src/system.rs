@@ -22,6 +22,7 @@ pub mod signals;
 pub mod silence;
 pub mod socket_timeout;
 pub mod spool;
+pub mod starting;
 pub mod threads;
 pub mod tls;
 pub mod whole_file;

@@ -14,6 +14,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use serde::Serialize;
+use weft_client::Client;
 use weft_host::services::objects::{Objects, Refusal};
 use weft_model::objects::{PolicyChange, PolicyView};
 
@@ -23,7 +24,6 @@ use self::step::Step;
 use super::environment::read_input;
 use super::policy::file::PolicyFile;
 use super::{JsonFlag, policy};
-use crate::client::Client;
 use crate::show;
 
 /// Time for the changes of a run on another host to arrive.

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde_json::json;
+use weft_client::Client;
 use weft_host::config::{DEFAULT_FILE, Options};
 use weft_host::system::whole_file;
 use weft_model::control::Status;
 
 use super::environment::Environment;
 use super::{JsonFlag, StateArgs};
-use crate::client::Client;
 use crate::show;
 
 #[derive(Debug, Args)]

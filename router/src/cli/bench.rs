@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use clap::Args;
 use nix::sys::signal::{SigSet, Signal};
+use weft_client::{Client, ClientError};
 use weft_model::diagnostics::bench::{
     Bench, BenchRequest, DEFAULT_SECONDS, Direction, Latency, MAX_SECONDS, Measured, Progress,
 };
 
 use super::JsonFlag;
-use crate::client::{Client, ClientError};
 use crate::show;
 
 /// Interval at which the progress line is updated.

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
+use weft_client::Client;
 use weft_daemon::background;
 use weft_host::config::{FileConfig, Options};
 use weft_host::docker;
@@ -27,7 +28,6 @@ use super::{
     members, mesh, multicast, policy, port, ready, report, service, tap, ui, why,
 };
 use super::{apply, config, install, run, status};
-use crate::client::Client;
 use crate::{compose, demo, doctor, remote, show};
 
 pub(crate) fn execute(cli: Cli) -> anyhow::Result<ExitCode> {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use weft_client::Client;
 use weft_daemon::service::{self, FlagsFile};
 use weft_host::config::settings::{self, Key, Setting, Source};
 use weft_host::config::{DEFAULT_FILE, FileConfig, Options, UpConfig, edit, kernel_hostname};
@@ -24,7 +25,6 @@ use super::lifecycle::{
 };
 use super::next_start::{self, FIXED_DIRECTORIES};
 use super::{StateArgs, option_notes};
-use crate::client::Client;
 use crate::show;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Args;
+use weft_client::Client;
 use weft_host::config::typed::{self, TimeError};
 use weft_host::engine;
 use weft_model::objects::{DrainRequest, Drained, DrainedRow, Engine, ToDrain};
 use weft_model::{ServiceName, command};
 
 use super::JsonFlag;
-use crate::client::Client;
 use crate::process::Process;
 use crate::show;
 

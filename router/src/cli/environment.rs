@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
+use weft_client::Client;
 use weft_host::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR, FileConfig, directory};
 use weft_host::system::saved_text;
 
 use super::StateArgs;
-use crate::client::Client;
 
 /// Configuration file and directories that a command works with.
 pub(super) struct Environment {

@@ -4,10 +4,10 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use clap::Args;
 use clap::builder::RangedU64ValueParser;
+use weft_client::{Client, ClientError};
 use weft_model::events::{Event, Events, EventsRequest};
 
 use super::JsonFlag;
-use crate::client::{Client, ClientError};
 use crate::show;
 
 /// How long one request waits for new events.

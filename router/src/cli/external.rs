@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use qrcode::render::unicode::Dense1x2;
 use qrcode::{EcLevel, QrCode};
 use serde::Serialize;
+use weft_client::Client;
 use weft_core::crypto::{Random, x25519_public};
 use weft_model::layout::{WIREGUARD_MTU, WIREGUARD_PORT};
 use weft_model::objects::{
@@ -19,7 +20,6 @@ use weft_model::objects::{
 use weft_model::public::is_public;
 use weft_model::{Label, Secret, command};
 
-use crate::client::Client;
 use crate::show;
 
 const NAMESPACE: [&str; 4] = ["netns", "pid", "container", "ifname"];

@@ -6,13 +6,13 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Args;
+use weft_client::Client;
 use weft_host::config::typed::{self, TimeError};
 use weft_inspect::flows::lines::{Choice, Line, TopRequest, lines};
 use weft_model::diagnostics::placement::PlacementRequest;
 use weft_model::flows::FlowRow;
 
 use super::{JsonFlag, placement};
-use crate::client::Client;
 use crate::show;
 
 #[derive(Debug, Args)]

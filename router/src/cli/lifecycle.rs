@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
+use weft_client::{Client, ClientError};
 use weft_core::token;
 use weft_daemon::background::{self, Origin, Ready, Summary};
 use weft_daemon::{logfile, service};
@@ -19,7 +20,6 @@ use weft_model::{ErrorKind, Proto, command};
 
 use super::environment::{Environment, need_root};
 use super::{DownArgs, RestartArgs, UpArgs, hidden_token, next_start, option_notes};
-use crate::client::{Client, ClientError};
 use crate::consent::confirm;
 use crate::{doctor, remote, show};
 

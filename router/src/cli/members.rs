@@ -1,12 +1,12 @@
 //! Commands that invite and remove hosts, and replace the cluster's secret.
 
+use weft_client::Client;
 use weft_model::command;
 use weft_model::control::{Status, TokenReply, TokenRequest};
 use weft_model::objects::{AfterTheft, Liveness, NodeRow, Rekeying, RemoveRequest, Removed};
 use weft_model::refers_to_node;
 
 use super::{NodeRekeyArgs, NodeRmArgs, TokenArgs};
-use crate::client::Client;
 use crate::consent::confirm;
 use crate::show;
 

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use weft_client::Client;
 use weft_model::diagnostics::mesh::{HostPath, Mesh};
 
 use super::JsonFlag;
-use crate::client::Client;
 use crate::show;
 
 /// Number of remarks of each kind.

@@ -1,10 +1,10 @@
 //! `weft multicast`: the groups that containers have joined.
 
 use clap::Subcommand;
+use weft_client::Client;
 use weft_model::multicast::{GroupMember, GroupRow, MulticastView};
 
 use super::JsonFlag;
-use crate::client::Client;
 use crate::show::{self, table};
 
 /// Most members of a group that are listed.

@@ -1,12 +1,11 @@
 //! The flags and variables that the successor of a running daemon gets.
 
 use anyhow::{Result, bail};
+use weft_client::Client;
 use weft_daemon::service;
 use weft_host::config::settings::{self, Key, Setting, Source};
 use weft_host::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR, FileConfig, Options, directory};
 use weft_model::control::Status;
-
-use crate::client::Client;
 
 pub(super) const FIXED_DIRECTORIES: &str = "weft's directories can't change while it uses them: run weft down, move the directory, and \
      edit the file";

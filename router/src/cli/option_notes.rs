@@ -4,11 +4,10 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use weft_client::Client;
 use weft_host::config::settings::{self, Key, Setting, Source};
 use weft_host::config::{FileConfig, Options, kernel_hostname};
 use weft_model::command;
-
-use crate::client::Client;
 
 /// Names the flags among those `before` that the running daemon lacks.
 pub(super) fn dropped(before: &Options, client: &Client) {

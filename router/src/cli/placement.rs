@@ -1,9 +1,9 @@
 //! `weft flows --placement`: suggests containers to move closer to their peers.
 
+use weft_client::Client;
 use weft_model::diagnostics::placement::{Hint, Placement, PlacementRequest};
 
 use super::JsonFlag;
-use crate::client::Client;
 use crate::show;
 
 pub(super) fn placement(

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
+use weft_client::Client;
 use weft_model::objects::{
     Explanation, ModeSpec, PolicyChange, PolicyChanges, PolicyMode, PolicyView, Rule, RuleRow,
     Selector, ServersByPort, Suggestions,
@@ -19,7 +20,6 @@ use self::output::{allowed, changed, explained, exported, list, mode_text, sugge
 use super::JsonFlag;
 use super::cluster_args::parse_network;
 use super::environment::read_input;
-use crate::client::Client;
 use crate::show;
 
 #[derive(Debug, Subcommand)]

@@ -1,10 +1,10 @@
 //! `weft port`.
 
 use clap::{Args, Subcommand};
+use weft_client::Client;
 use weft_model::objects::{PortReservation, Published, ReleaseRequest};
 
 use super::JsonFlag;
-use crate::client::Client;
 use crate::show;
 
 #[derive(Debug, Subcommand)]

@@ -4,10 +4,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use weft_client::{Client, ClientError};
 use weft_model::control::Readiness;
 
 use super::JsonFlag;
-use crate::client::{Client, ClientError};
 use crate::show;
 
 /// Leaves time to start and end within a second.

@@ -31,13 +31,13 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::Pid;
+use weft_client::Client;
 use weft_host::system::connections;
 use weft_model::control::Status;
 use weft_model::objects::{AttachRequest, Attached, DetachRequest, Detached, Target, Which};
 
 use crate::cli::RunArgs;
 use crate::cli::service::labels;
-use crate::client::Client;
 use graceful_stop::GracefulStop;
 
 /// Internal command of the child process in the new namespace.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, bail};
+use weft_client::Client;
 use weft_compose::warning::joined;
 use weft_host::external::missing_version;
 use weft_model::control::Warning;
@@ -15,7 +16,6 @@ use weft_model::objects::{
 use weft_model::{NodeId, command};
 
 use super::{ChoiceArgs, EndpointArgs, HealthArgs, ServiceArgs, ServiceUpdateArgs, label_file};
-use crate::client::Client;
 
 impl HealthArgs {
     fn is_given(&self) -> bool {

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use serde::Serialize;
+use weft_client::Client;
 use weft_inspect::hosts::{self, HostState, HostStatus};
 use weft_model::command;
 use weft_model::control::{Severity, Status};
 
 use super::JsonFlag;
-use crate::client::Client;
 use crate::doctor::{self, Diagnosis};
 use crate::show;
 

@@ -13,9 +13,9 @@ use nix::errno::Errno;
 use nix::net::if_::if_nametoindex;
 use nix::sys::socket::{LinkAddr, recvfrom, setsockopt, sockopt::RcvBufForce};
 use socket2::{Domain, Protocol, Socket, Type};
+use weft_client::Client;
 use weft_model::tap::{Tap, TapRequest};
 
-use crate::client::Client;
 use crate::show;
 
 /// Longest frame that the kernel passes, in bytes: with segmentation offload it is longer than any

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use weft_client::Client;
 
-use crate::client::Client;
 use crate::ui::{serve, serve_on};
 
 #[derive(Debug, Args)]

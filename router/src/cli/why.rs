@@ -3,11 +3,11 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use weft_client::Client;
 use weft_model::Proto;
 use weft_model::diagnostics::{Why, WhyRequest};
 
 use super::JsonFlag;
-use crate::client::Client;
 use crate::show;
 
 #[derive(Debug, Args)]

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use weft_client::Client;
 use weft_compose::arguments::{Arguments, StartKind};
 use weft_compose::constraints;
 use weft_compose::dependencies::awaited;
@@ -12,7 +13,6 @@ use weft_compose::verdict::{Verdict, verdict};
 use weft_model::compose::{ClaimRequest, Claimed, PlanRequest, ProjectState};
 
 use super::list::project_state;
-use crate::client::Client;
 use crate::consent::confirm;
 use crate::show;
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use weft_client::Client;
 use weft_compose::arguments::Arguments;
 use weft_compose::model::{Condition, Model, Port};
 use weft_compose::rows::{local_row, rows_of};
@@ -14,7 +15,6 @@ use weft_model::text::plain;
 
 use super::list::{project_name, project_path};
 use super::program::{Compose, is_pipe};
-use crate::client::Client;
 
 /// The commands must also work while the daemon is down or hangs.
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(1);

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use weft_client::{Client, ClientError};
 use weft_compose::model::{Model, Service};
 use weft_compose::services::{local_target, protocol};
 use weft_model::Label;
 use weft_model::compose::{EngineState, HOST_BINDING_OPTION};
 use weft_model::objects::{ContainerPorts, Span, write_container_ports};
 use weft_model::ports::{Exposure, ExposureRequest};
-
-use crate::client::{Client, ClientError};
 
 /// Stands for a port that the engine will select.
 const RANDOM_PORT: u16 = u16::MAX;

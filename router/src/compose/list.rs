@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
+use weft_client::Client;
 use weft_compose::arguments::Arguments;
 use weft_compose::rows::{all_rows, rows_of};
 use weft_model::compose::{ProjectState, ServiceOnHost};
@@ -12,7 +13,6 @@ use weft_model::homes::Copies;
 use weft_model::objects::ContainerPorts;
 
 use super::program::Compose;
-use crate::client::Client;
 use crate::show;
 
 pub(super) fn project_path(project: &str) -> String {

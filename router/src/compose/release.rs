@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
+use weft_client::Client;
 use weft_compose::arguments::Arguments;
 use weft_compose::networks::bridge;
 use weft_model::compose::{LeaveRequest, Left};
@@ -12,7 +13,6 @@ use super::list::project_state;
 use super::program::Compose;
 use super::start::request_move;
 use super::vips;
-use crate::client::Client;
 use crate::show;
 
 const HELP: &str = "\

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use weft_client::Client;
 use weft_compose::arguments::Arguments;
 use weft_compose::replicas::{dropped_port, lack, needed_counts, to_drain};
 use weft_model::compose::{EndingRequest, Replica};
@@ -11,7 +12,6 @@ use weft_model::objects::{Drained, ServiceState};
 
 use super::docker;
 use super::list::project_path;
-use crate::client::Client;
 use crate::remote::AWAITS_REPLICAS_VARIABLE;
 use crate::show::warn_if_unconfirmed;
 

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
+use weft_client::Client;
 use weft_compose::arguments::Arguments;
 use weft_compose::dependencies::awaited;
 use weft_compose::rows::{local_row, rows_of};
@@ -11,7 +12,6 @@ use super::ComposeArgs;
 use super::list::project_state;
 use super::program::Compose;
 use super::waiting::Waiter;
-use crate::client::Client;
 
 /// Starts this host's stopped containers, each after its dependencies. Returns `None` if Compose can
 /// do that by itself.

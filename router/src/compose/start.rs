@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use weft_client::{Client, WRITE_TIMEOUT};
 use weft_compose::arguments::{Arguments, StartKind};
 use weft_compose::dependencies::{awaited, awaited_at_end};
 use weft_compose::findings::Findings;
@@ -31,7 +32,6 @@ use super::program::Compose;
 use super::update::{Prepared, Update};
 use super::vips;
 use super::waiting::{Deferred, Waiter, whereabouts};
-use crate::client::{Client, WRITE_TIMEOUT};
 use crate::show;
 
 /// Time that containers may take to stop when they move, besides the usual timeout.

@@ -4,13 +4,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
+use weft_client::Client;
 use weft_compose::arguments::Arguments;
 use weft_model::compose::ProjectState;
 
 use super::program::Compose;
 use super::replicas::{Replicas, is_awaited};
 use super::vips;
-use crate::client::Client;
 
 /// Drains the containers that the command ends. Returns `None` if the rest is left to Compose.
 pub(super) fn run(

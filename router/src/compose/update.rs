@@ -13,6 +13,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
+use weft_client::Client;
 use weft_compose::arguments::{Arguments, StartKind};
 use weft_compose::model::Model;
 use weft_compose::start_first::{self, Order, order};
@@ -20,7 +21,6 @@ use weft_model::compose::Replica;
 
 use super::program::Compose;
 use super::replicas::{Replicas, is_awaited};
-use crate::client::Client;
 use overlap::Overlap;
 
 /// Flags that recreate the selected services although they are up to date.

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
+use weft_client::Client;
 use weft_compose::arguments::Arguments;
 use weft_model::command;
 use weft_model::compose::{ProjectState, VacateRequest};
@@ -10,7 +11,6 @@ use weft_model::objects::CopyState;
 
 use super::list::project_state;
 use super::program::Compose;
-use crate::client::Client;
 
 /// Returns `None` if the command ends no home, and so is left to Compose.
 pub(super) fn run(

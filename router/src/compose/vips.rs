@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
+use weft_client::{Client, ClientError};
 use weft_compose::model::Model;
 use weft_compose::warning::joined;
 use weft_model::command;
@@ -10,7 +11,6 @@ use weft_model::compose::{EngineState, ProjectState, ProjectVips};
 use weft_model::objects::{ProjectVip, ServiceSpec, ServiceState, query_name};
 
 use super::list::project_path;
-use crate::client::{Client, ClientError};
 
 fn read(client: &Client, project: &str) -> Result<ProjectVips, ClientError> {
     client.get(&format!("{}/vips", project_path(project)))

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use weft_client::Client;
 use weft_compose::dependencies::{Awaited, Goal};
 use weft_compose::rows::rows_of;
 use weft_compose::verdict::{Verdict, verdict};
@@ -12,7 +13,6 @@ use weft_model::command;
 use weft_model::compose::ProjectState;
 
 use super::list::project_state;
-use crate::client::Client;
 use crate::remote::MAY_DEFER_VARIABLE;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -11,6 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
+use weft_client::{Client, ClientError};
 use weft_core::token::Token;
 use weft_daemon::SavedNode;
 use weft_host::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR};
@@ -20,7 +21,6 @@ use weft_model::objects::{EndpointKind, EndpointRow, NodeRow, POD_NAMESPACE_LABE
 
 use super::election::Own;
 use super::nodes::Pod;
-use crate::client::{Client, ClientError};
 
 pub(super) enum Start {
     Resume,

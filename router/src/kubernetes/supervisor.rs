@@ -7,6 +7,7 @@ use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use weft_client::ClientError;
 use weft_daemon::SavedNode;
 use weft_host::config::DEFAULT_RUN_DIR;
 use weft_host::system::signals::Signals;
@@ -20,7 +21,6 @@ use super::secret::SecretClient;
 use super::settings::Settings;
 use super::succession::Succession;
 use super::{NodeArgs, founder, range, readiness};
-use crate::client::ClientError;
 
 /// Pause after the daemon has ended. `weft reset` needs it to delete the state.
 const RESTART_DELAY: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(30));

@@ -3,10 +3,9 @@
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use weft_client::Client;
 use weft_inspect::hosts::HostStatus;
 use weft_model::objects::Suggestions;
-
-use crate::client::Client;
 
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use weft_client::{Client, ClientError};
 use weft_model::ErrorKind;
 use weft_model::events::{Event, Events, EventsRequest};
-
-use crate::client::{Client, ClientError};
 
 /// GET requests, by the field of the answer.
 const PARTS: [(&str, &str); 6] = [

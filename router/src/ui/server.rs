@@ -17,6 +17,7 @@ use hyper_util::service::TowerToHyperService;
 use serde::Serialize;
 use serde_json::json;
 use tokio::sync::Semaphore;
+use weft_client::{Client, ClientError};
 use weft_model::control::Status;
 
 use super::files;
@@ -24,7 +25,6 @@ use super::guard::{Key, is_own};
 use super::layout::{LayoutRequest, layout};
 use super::part::Part;
 use super::poll::{PollRequest, poll};
-use crate::client::{Client, ClientError};
 use crate::show;
 
 /// Default port: the one after weft's own.

@@ -1,6 +1,7 @@
 //! One request to the daemon, with enough data to describe it.
 
 use serde_json::Value;
+use weft_client::Client;
 use weft_host::services::objects::Change;
 use weft_model::NetworkName;
 use weft_model::objects::{
@@ -11,7 +12,6 @@ use super::export::service_fields;
 use super::file::{ClusterFile, Listed};
 use crate::cli::policy;
 use crate::cli::service::note_hashing_hosts;
-use crate::client::Client;
 
 #[derive(Clone, Debug)]
 pub(super) enum Step {

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use weft_client::Client;
 use weft_inspect::hosts::{HostState, HostStatus};
 use weft_model::objects::{Liveness, NodeRow};
 
 use super::POLL_INTERVAL;
-use crate::client::Client;
 
 /// Long enough for a member that restarts at the same time, and for a fallback to TCP or a relay.
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use weft_client::Client;
 use weft_inspect::flows::lines::{Choice, Sort};
 use weft_inspect::flows::map::data::{Arrow, ArrowState, BoxKind, Map, MapBox};
 use weft_model::Proto;
 use weft_model::objects::{NodeRow, QualifiedName};
 
 use crate::cli::JsonFlag;
-use crate::client::Client;
 use crate::show;
 
 /// Pause before asking again while hosts have no rates yet. They need two seconds.

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use weft_client::Client;
 use weft_model::EndpointId;
 use weft_model::objects::{Attached, ToDrain};
 
 use crate::cli::RunArgs;
 use crate::cli::drain::drain;
-use crate::client::Client;
 use crate::process::Process;
 use crate::show::warn_if_unconfirmed;
 

@@ -5,7 +5,7 @@ use std::fs;
 use weft_model::command;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Cause {
+pub enum Cause {
     #[error(
         "weft (pid {pid}) is stopped by a signal; to continue it: {advice}",
         advice = command!("kill -CONT {}", .pid)

@@ -15,14 +15,14 @@ const MAX_STEP: u64 = 4096;
 
 /// The daemon's side.
 #[derive(Debug)]
-pub(crate) struct Notice {
+pub struct Notice {
     path: PathBuf,
     file: Flock<File>,
 }
 
 impl Notice {
     /// Returns `None` on errors, which don't stop the start.
-    pub(crate) fn put_up(run_dir: &Path) -> Option<Self> {
+    pub fn put_up(run_dir: &Path) -> Option<Self> {
         let path = run_dir.join(FILE);
         let file = File::options()
             .write(true)
@@ -39,7 +39,7 @@ impl Notice {
     }
 
     /// Reports the next step.
-    pub(crate) fn say(&mut self, step: &str) {
+    pub fn say(&mut self, step: &str) {
         let text = format!("{} {step}\n", std::process::id());
         // An error is not worth failing the start.
         let _ = self

@@ -1,5 +1,7 @@
 //! HTTP client for the daemon's control socket. Each request has its own connection.
 
+pub mod stuck;
+
 use std::io::ErrorKind as Io;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
@@ -13,12 +15,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::runtime::Runtime;
-use weft_daemon::starting;
 use weft_host::system::http::{self, Response};
+use weft_host::system::starting;
 use weft_model::ErrorKind;
 use weft_model::control::{ErrorBody, SOCKET, Status};
-
-use crate::stuck;
 
 /// Limit for the size of an answer, in bytes: a hundred thousand connections need half of it,
 /// 10,000 services a tenth.
@@ -27,12 +27,12 @@ const MAX_ANSWER: usize = 64 << 20;
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout of requests that change something. Other nodes may have to agree or release addresses,
 /// and a daemon that has just started may wait half a minute for them before it writes anything.
-pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+pub const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time after which the user is told what a request waits for.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ClientError {
+pub enum ClientError {
     /// The socket doesn't exist or refuses connections.
     #[error("weft is not running on this host (no answer on {0}); start it with: weft up")]
     NotRunning(PathBuf),
@@ -67,7 +67,7 @@ pub(crate) enum ClientError {
 
 impl ClientError {
     /// Whether the error may disappear while a daemon starts or is replaced.
-    pub(crate) fn may_pass(&self) -> bool {
+    pub fn may_pass(&self) -> bool {
         matches!(
             self,
             Self::NotRunning(_) | Self::Starting { .. } | Self::Lost { .. }
@@ -75,42 +75,42 @@ impl ClientError {
     }
 
     /// Whether the daemon doesn't know the requested path, because it is older than this program.
-    pub(crate) fn is_unknown_path(&self) -> bool {
+    pub fn is_unknown_path(&self) -> bool {
         matches!(self, Self::Remote(error) if error.kind == ErrorKind::NotFound)
     }
 
     /// Whether the daemon doesn't know a field of the request, because it is older than this
     /// program. Released daemons say so only in the text.
-    pub(crate) fn is_unknown_field(&self) -> bool {
+    pub fn is_unknown_field(&self) -> bool {
         matches!(self, Self::Remote(body)
             if body.kind == ErrorKind::Invalid && body.error.contains("unknown field"))
     }
 
-    pub(crate) fn is_not_running(&self) -> bool {
+    pub fn is_not_running(&self) -> bool {
         matches!(self, Self::NotRunning(_))
     }
 }
 
 /// Client for the daemon of one run directory.
 #[derive(Clone, Debug)]
-pub(crate) struct Client {
+pub struct Client {
     socket: PathBuf,
 }
 
 impl Client {
     /// Creates a client for the socket in `run_dir`, without connecting yet.
-    pub(crate) fn new(run_dir: &Path) -> Self {
+    pub fn new(run_dir: &Path) -> Self {
         Self {
             socket: run_dir.join(SOCKET),
         }
     }
 
-    pub(crate) fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
+    pub fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
         self.call(Method::GET, path, Bytes::new())
     }
 
     /// GET of a path that the daemon of an earlier release lacks.
-    pub(crate) fn get_recent<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
+    pub fn get_recent<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
         match self.get(path) {
             Err(error) if error.is_unknown_path() => {
                 anyhow::bail!("the running daemon is too old for this; first run: weft restart")
@@ -119,7 +119,7 @@ impl Client {
         }
     }
 
-    pub(crate) fn get_within<T: DeserializeOwned>(
+    pub fn get_within<T: DeserializeOwned>(
         &self,
         timeout: Duration,
         path: &str,
@@ -128,11 +128,11 @@ impl Client {
     }
 
     /// POST whose answer is a file.
-    pub(crate) fn download(&self, path: &str) -> Result<Bytes, ClientError> {
+    pub fn download(&self, path: &str) -> Result<Bytes, ClientError> {
         self.exchange(WRITE_TIMEOUT, Method::POST, path, Bytes::new())
     }
 
-    pub(crate) fn post<T: DeserializeOwned>(
+    pub fn post<T: DeserializeOwned>(
         &self,
         path: &str,
         body: &impl Serialize,
@@ -142,7 +142,7 @@ impl Client {
     }
 
     /// POST with a timeout that is extended by `longer`.
-    pub(crate) fn post_for<T: DeserializeOwned>(
+    pub fn post_for<T: DeserializeOwned>(
         &self,
         longer: Duration,
         path: &str,
@@ -151,7 +151,7 @@ impl Client {
         self.call_within(WRITE_TIMEOUT + longer, Method::POST, path, encode(body))
     }
 
-    pub(crate) fn put<T: DeserializeOwned>(
+    pub fn put<T: DeserializeOwned>(
         &self,
         path: &str,
         body: &impl Serialize,
@@ -160,13 +160,13 @@ impl Client {
         self.call(Method::PUT, path, body)
     }
 
-    pub(crate) fn delete(&self, path: &str) -> Result<(), ClientError> {
+    pub fn delete(&self, path: &str) -> Result<(), ClientError> {
         let _: serde_json::Value = self.call(Method::DELETE, path, Bytes::new())?;
         Ok(())
     }
 
     /// POST whose answer is a stream of JSON lines. Passes them to `each` until it returns false.
-    pub(crate) fn stream<T: DeserializeOwned>(
+    pub fn stream<T: DeserializeOwned>(
         &self,
         every: Duration,
         path: &str,
