@@ -241,8 +241,8 @@ pub(crate) enum Inner {
     #[command(name = weft_host::docker::FORGET)]
     DockerForget,
     /// Runs weft on a Kubernetes node, started by the DaemonSet.
-    #[command(name = crate::kubernetes::COMMAND)]
-    KubernetesNode(crate::kubernetes::NodeArgs),
+    #[command(name = weft_daemonset::COMMAND)]
+    KubernetesNode(weft_daemonset::NodeArgs),
     /// CNI plugin.
     #[command(name = install::CNI_PLUGIN)]
     CniPlugin,
@@ -263,7 +263,7 @@ impl Inner {
             run::INSIDE,
             weft_host::docker::COMMAND,
             weft_host::docker::FORGET,
-            crate::kubernetes::COMMAND,
+            weft_daemonset::COMMAND,
             install::CNI_PLUGIN,
             install::PODMAN_DRIVER,
         ];

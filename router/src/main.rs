@@ -14,7 +14,6 @@ mod compose;
 mod consent;
 mod demo;
 mod doctor;
-mod kubernetes;
 mod process;
 mod remote;
 mod report;

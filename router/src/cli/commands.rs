@@ -139,7 +139,7 @@ pub(crate) fn execute_inner(command: &Inner) -> anyhow::Result<ExitCode> {
         Inner::DemoPart(part) => demo::run_part(part).map(done),
         Inner::DockerDoor => docker::serve().map(done),
         Inner::DockerForget => install::forget_networks().map(done),
-        Inner::KubernetesNode(args) => crate::kubernetes::run(args),
+        Inner::KubernetesNode(args) => weft_daemonset::run(args),
         Inner::CniPlugin => Ok(weft_cni::main()),
         Inner::PodmanDriver { words } => Ok(weft_cni::netavark::main(words.iter().cloned())),
     }

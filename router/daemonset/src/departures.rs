@@ -182,7 +182,7 @@ fn is_larger_side(own: &Own, departed: &[&NodeRow]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kubernetes::election::tests::{entry, id, node, own};
+    use crate::election::tests::{entry, id, node, own};
 
     #[test]
     fn node_is_gone_when_it_is_deleted_or_replaced() {

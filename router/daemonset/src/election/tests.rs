@@ -1,8 +1,8 @@
 use weft_model::{ClusterId, Label, NodeId};
 
 use super::*;
-use crate::kubernetes::nodes::NodeRef;
-use crate::kubernetes::secret::Entry;
+use crate::nodes::NodeRef;
+use crate::secret::Entry;
 
 const OURS: u8 = 1;
 const THEIRS: u8 = 2;

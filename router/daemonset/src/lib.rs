@@ -33,10 +33,10 @@ use weft_host::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR};
 use weft_kubernetes::client::POD_ACCOUNT;
 use weft_model::NetworkName;
 
-pub(crate) const COMMAND: &str = "kubernetes-node";
+pub const COMMAND: &str = "kubernetes-node";
 
 #[derive(Debug, Args)]
-pub(crate) struct NodeArgs {
+pub struct NodeArgs {
     /// Name of the Secret, in the pod's namespace
     #[arg(long, default_value = "weft")]
     secret: String,
@@ -60,7 +60,7 @@ pub(crate) struct NodeArgs {
     uninstall: bool,
 }
 
-pub(crate) fn run(args: &NodeArgs) -> Result<ExitCode> {
+pub fn run(args: &NodeArgs) -> Result<ExitCode> {
     // kubelet creates them for all users.
     for directory in [DEFAULT_STATE_DIR, DEFAULT_RUN_DIR] {
         fs::set_permissions(directory, fs::Permissions::from_mode(0o700))

@@ -8,11 +8,11 @@ use weft_daemon::SavedNode;
 use weft_model::control::TokenReply;
 
 use super::{Next, Supervisor, listed};
-use crate::kubernetes::daemon::{self, Start};
-use crate::kubernetes::election::{self, Conflict, Own, Standing, Step, Stored};
-use crate::kubernetes::nodes::{self, Node};
-use crate::kubernetes::secret::{Changes, Content, Entry};
-use crate::kubernetes::{departures, plugin, readiness};
+use crate::daemon::{self, Start};
+use crate::election::{self, Conflict, Own, Standing, Step, Stored};
+use crate::nodes::{self, Node};
+use crate::secret::{Changes, Content, Entry};
+use crate::{departures, plugin, readiness};
 
 impl Supervisor<'_> {
     /// Compares the running daemon's cluster with the Secret.

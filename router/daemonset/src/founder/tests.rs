@@ -6,7 +6,7 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::kubernetes::election::tests::node;
+use crate::election::tests::node;
 
 /// The API server's address, and those of two Nodes that all others reach.
 const SITES: [[&str; 3]; 6] = [
