@@ -9,7 +9,7 @@ use std::path::Path;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use weft_client::{Client, ClientError};
+use weft_client::{Client, ClientError, Get, routes};
 use weft_host::config::{FileConfig, Options, UpConfig, kernel_hostname};
 use weft_host::warning::to_warning;
 use weft_model::control::{PeerRow, Severity, Status, Warning};
@@ -121,21 +121,21 @@ struct Answers {
 fn ask(config: &UpConfig) -> Result<Answers, ClientError> {
     let client = Client::new(&config.run_dir);
     Ok(Answers {
-        status: client.get("/v1/status")?,
-        peers: client.get("/v1/peers")?,
-        nodes: list_if_known(&client, "/v1/nodes")?,
-        measured: list_if_known(&client, "/v1/peers/measured")?,
-        ports: list_if_known(&client, "/v1/ports/local")?,
-        firewall: list_if_known(&client, "/v1/firewall")?,
-        shared_names: list_if_known(&client, "/v1/shared-names")?,
+        status: client.get(&routes::STATUS)?,
+        peers: client.get(&routes::PEERS)?,
+        nodes: list_if_known(&client, &routes::NODES)?,
+        measured: list_if_known(&client, &routes::MEASURED_PEERS)?,
+        ports: list_if_known(&client, &routes::LOCAL_PORTS)?,
+        firewall: list_if_known(&client, &routes::FIREWALL)?,
+        shared_names: list_if_known(&client, &routes::SHARED_NAMES)?,
     })
 }
 
 fn list_if_known<T: DeserializeOwned + Default>(
     client: &Client,
-    path: &str,
+    route: &Get<T>,
 ) -> Result<T, ClientError> {
-    match client.get(path) {
+    match client.get(route) {
         // An older daemon, which is a finding of its own.
         Err(error) if error.is_unknown_path() => Ok(T::default()),
         answer => answer,

@@ -13,7 +13,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::Value;
 use tar::{Builder, Header};
-use weft_client::Client;
+use weft_client::{Client, Get, routes};
 use weft_daemon::logfile;
 use weft_kernel::WeftNetns;
 
@@ -22,19 +22,6 @@ use redacted::Redaction;
 
 /// Bytes at the end of the log that are included.
 const MAX_LOG: u64 = 2 << 20;
-/// Routes of the API whose answers are included.
-const ANSWERS: [&str; 10] = [
-    "status",
-    "peers",
-    "nodes",
-    "endpoints",
-    "services",
-    "networks",
-    "names",
-    "events",
-    "paths",
-    "flows",
-];
 /// Commands whose output is included, on the host and in weft's network namespace.
 const COMMANDS: [(&str, &[&str]); 8] = [
     ("addresses", &["ip", "address"]),
@@ -97,8 +84,8 @@ impl Archive {
 
         let client = Client::new(sources.run_dir);
         let mut weft_netns = None;
-        for answer in ANSWERS {
-            let reply = client.get::<Value>(&format!("/v1/{answer}"));
+        for (answer, route) in answers() {
+            let reply = client.get(&route);
             // The error belongs in the report, for example if no daemon runs.
             let reply = reply.unwrap_or_else(|error| Value::String(error.to_string()));
             weft_netns = weft_netns.or_else(|| Some(reply.get("netns")?.as_str()?.to_owned()));
@@ -146,6 +133,22 @@ impl Archive {
         self.builder.into_inner()?.finish()?.sync_all()?;
         Ok(self.names)
     }
+}
+
+/// Returns the requests whose answers are included, by the name of their file.
+fn answers() -> [(&'static str, Get<Value>); 10] {
+    [
+        ("status", routes::STATUS.untyped()),
+        ("peers", routes::PEERS.untyped()),
+        ("nodes", routes::NODES.untyped()),
+        ("endpoints", routes::ENDPOINTS.untyped()),
+        ("services", routes::SERVICES.untyped()),
+        ("networks", routes::NETWORKS.untyped()),
+        ("names", routes::NAMES.untyped()),
+        ("events", routes::STORED_EVENTS.untyped()),
+        ("paths", routes::PATHS.untyped()),
+        ("flows", routes::FLOWS.untyped()),
+    ]
 }
 
 /// Returns the output of a program, or the reason why it could not be started.

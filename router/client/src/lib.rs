@@ -1,5 +1,7 @@
 //! HTTP client for the daemon's control socket. Each request has its own connection.
 
+mod route;
+pub mod routes;
 pub mod stuck;
 
 use std::io::ErrorKind as Io;
@@ -19,6 +21,8 @@ use weft_host::system::http::{self, Response};
 use weft_host::system::starting;
 use weft_model::ErrorKind;
 use weft_model::control::{ErrorBody, SOCKET, Status};
+
+pub use route::{Delete, Empty, Get, Post, Put, Route};
 
 /// Limit for the size of an answer, in bytes: a hundred thousand connections need half of it,
 /// 10,000 services a tenth.
@@ -105,13 +109,13 @@ impl Client {
         }
     }
 
-    pub fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        self.call(Method::GET, path, Bytes::new())
+    pub fn get<T: DeserializeOwned>(&self, route: &Get<T>) -> Result<T, ClientError> {
+        self.call(Method::GET, &route.path, Bytes::new())
     }
 
     /// GET of a path that the daemon of an earlier release lacks.
-    pub fn get_recent<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
-        match self.get(path) {
+    pub fn get_recent<T: DeserializeOwned>(&self, route: &Get<T>) -> anyhow::Result<T> {
+        match self.get(route) {
             Err(error) if error.is_unknown_path() => {
                 anyhow::bail!("the running daemon is too old for this; first run: weft restart")
             }
@@ -122,64 +126,69 @@ impl Client {
     pub fn get_within<T: DeserializeOwned>(
         &self,
         timeout: Duration,
-        path: &str,
+        route: &Get<T>,
     ) -> Result<T, ClientError> {
-        self.call_within(timeout, Method::GET, path, Bytes::new())
+        self.call_within(timeout, Method::GET, &route.path, Bytes::new())
     }
 
     /// POST whose answer is a file.
-    pub fn download(&self, path: &str) -> Result<Bytes, ClientError> {
-        self.exchange(WRITE_TIMEOUT, Method::POST, path, Bytes::new())
+    pub fn download(&self, route: &Post<(), Bytes>) -> Result<Bytes, ClientError> {
+        self.exchange(WRITE_TIMEOUT, Method::POST, &route.path, Bytes::new())
     }
 
-    pub fn post<T: DeserializeOwned>(
+    pub fn post<B: Serialize, T: DeserializeOwned>(
         &self,
-        path: &str,
-        body: &impl Serialize,
+        route: &Post<B, T>,
+        body: &B,
     ) -> Result<T, ClientError> {
         let body = encode(body);
-        self.call(Method::POST, path, body)
+        self.call(Method::POST, &route.path, body)
     }
 
     /// POST with a timeout that is extended by `longer`.
-    pub fn post_for<T: DeserializeOwned>(
+    pub fn post_for<B: Serialize, T: DeserializeOwned>(
         &self,
         longer: Duration,
-        path: &str,
-        body: &impl Serialize,
+        route: &Post<B, T>,
+        body: &B,
     ) -> Result<T, ClientError> {
-        self.call_within(WRITE_TIMEOUT + longer, Method::POST, path, encode(body))
+        self.call_within(
+            WRITE_TIMEOUT + longer,
+            Method::POST,
+            &route.path,
+            encode(body),
+        )
     }
 
-    pub fn put<T: DeserializeOwned>(
+    pub fn put<B: Serialize, T: DeserializeOwned>(
         &self,
-        path: &str,
-        body: &impl Serialize,
+        route: &Put<B, T>,
+        body: &B,
     ) -> Result<T, ClientError> {
         let body = encode(body);
-        self.call(Method::PUT, path, body)
+        self.call(Method::PUT, &route.path, body)
     }
 
-    pub fn delete(&self, path: &str) -> Result<(), ClientError> {
-        let _: serde_json::Value = self.call(Method::DELETE, path, Bytes::new())?;
+    pub fn delete(&self, route: &Delete) -> Result<(), ClientError> {
+        let _: serde_json::Value = self.call(Method::DELETE, &route.path, Bytes::new())?;
         Ok(())
     }
 
     /// POST whose answer is a stream of JSON lines. Passes them to `each` until it returns false.
-    pub fn stream<T: DeserializeOwned>(
+    pub fn stream<B: Serialize, T: DeserializeOwned>(
         &self,
         every: Duration,
-        path: &str,
-        body: &impl Serialize,
+        route: &Post<B, T>,
+        body: &B,
         mut each: impl FnMut(T) -> bool,
     ) -> Result<(), ClientError> {
         let timeout = every + WRITE_TIMEOUT;
         self.runtime()?.block_on(async {
-            let begun = self.begin(Method::POST, path, encode(body));
+            let begun = self.begin(Method::POST, &route.path, encode(body));
             let answer = tokio::time::timeout(timeout, begun)
                 .await
                 .map_err(|_| self.timed_out(timeout))??;
-            let request = format!("POST {path}");
+            let request = format!("POST {}", route.path);
             if !answer.status().is_success() {
                 return read_body(&request, answer).await.map(drop);
             }
@@ -267,7 +276,8 @@ impl Client {
             return answer;
         }
 
-        let status = self.fetch(Method::GET, "/v1/status", Bytes::new());
+        let route = routes::STATUS;
+        let status = self.fetch(Method::GET, &route.path, Bytes::new());
         let status = tokio::time::timeout(NOTICE_AFTER, status).await;
         if status.is_err()
             && let Some(cause) = self.pid().and_then(stuck::cause)

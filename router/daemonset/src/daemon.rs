@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
-use weft_client::{Client, ClientError};
+use weft_client::{Client, ClientError, routes};
 use weft_core::token::Token;
 use weft_daemon::SavedNode;
 use weft_host::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR};
@@ -86,7 +86,7 @@ pub(super) async fn call<T: Send + 'static>(
 
 /// Returns `None` if no daemon runs on this node.
 pub(super) async fn status() -> Result<Option<Status>> {
-    call(|client| match client.get("/v1/status") {
+    call(|client| match client.get(&routes::STATUS) {
         Err(error) if error.is_not_running() => Ok(None),
         answer => answer.map(Some),
     })
@@ -128,8 +128,8 @@ pub(super) fn member_since() -> Option<SystemTime> {
 
 /// `has_data`: the cluster is known to have more than this node's containers.
 pub(super) async fn own(status: Status, has_data: bool) -> Result<Own> {
-    let members: Vec<NodeRow> = call(|client| client.get("/v1/nodes")).await?;
-    let endpoints: Vec<EndpointRow> = call(|client| client.get("/v1/endpoints")).await?;
+    let members: Vec<NodeRow> = call(|client| client.get(&routes::NODES)).await?;
+    let endpoints: Vec<EndpointRow> = call(|client| client.get(&routes::ENDPOINTS)).await?;
 
     let me = members.iter().find(|row| row.me).cloned();
     let pods = endpoints

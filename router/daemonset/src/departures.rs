@@ -1,7 +1,7 @@
 //! Removes the members whose Nodes were deleted.
 
 use anyhow::{Context, Result, ensure};
-use serde::de::IgnoredAny;
+use weft_client::routes;
 use weft_kubernetes::client::ApiClient;
 use weft_model::command;
 use weft_model::objects::{Liveness, NodeRow, RemoveRequest};
@@ -133,7 +133,7 @@ async fn remove_member(member: &NodeRow) -> Result<()> {
             cancel,
             stolen: false,
         };
-        daemon::call(move |client| client.post::<IgnoredAny>("/v1/nodes/remove", &request))
+        daemon::call(move |client| client.post(&routes::REMOVE_NODE.untyped(), &request))
     };
 
     let outcome = ask(false).await;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use serde::Serialize;
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_host::services::objects::{Objects, Refusal};
 use weft_model::objects::{PolicyChange, PolicyView};
 
@@ -75,8 +75,8 @@ struct Stopped {
 }
 
 pub(super) fn export(client: &Client) -> Result<()> {
-    let objects = client.get_recent("/v1/objects")?;
-    let policy = PolicyFile::of(client.get("/v1/policy")?);
+    let objects = client.get_recent(&routes::OBJECTS)?;
+    let policy = PolicyFile::of(client.get(&routes::POLICY)?);
     show::line(export::text(&objects, &policy).trim_end());
     if let Some(note) = export::omissions(&objects) {
         eprintln!("weft: note: {note}");
@@ -95,8 +95,8 @@ pub(super) fn apply(args: &ApplyArgs, client: &Client) -> Result<()> {
     let replan = || {
         std::thread::sleep(REPLAN_DELAY);
         let file = ClusterFile::parse(&text)?;
-        let policy = PolicyFile::of(client.get("/v1/policy")?);
-        Ok(Plan::new(&file, &client.get("/v1/objects")?, &policy, args.prune)?.steps)
+        let policy = PolicyFile::of(client.get(&routes::POLICY)?);
+        Ok(Plan::new(&file, &client.get(&routes::OBJECTS)?, &policy, args.prune)?.steps)
     };
     let changes = match args.dry_run {
         true => plan.steps.iter().flat_map(Step::describe).collect(),
@@ -122,12 +122,12 @@ fn checked_plan(text: &str, args: &ApplyArgs, client: &Client) -> Result<Plan> {
     // A refusal can mean that another run was faster. Then the next plan is shorter.
     let mut refused_length = usize::MAX;
     loop {
-        let objects: Objects = client.get_recent("/v1/objects")?;
-        let policy: PolicyView = client.get("/v1/policy")?;
+        let objects: Objects = client.get_recent(&routes::OBJECTS)?;
+        let policy: PolicyView = client.get(&routes::POLICY)?;
         let plan = Plan::new(&file, &objects, &PolicyFile::of(policy.clone()), args.prune)?;
 
         let changes: Vec<_> = plan.steps.iter().map(Step::change).collect();
-        let Some(Refusal { index, error }) = client.post("/v1/objects/check", &changes)? else {
+        let Some(Refusal { index, error }) = client.post(&routes::CHECK_CHANGES, &changes)? else {
             check_rules(&plan, &objects, &policy, args, client)?;
             return Ok(plan);
         };

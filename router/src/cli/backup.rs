@@ -8,10 +8,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde_json::json;
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_host::config::{DEFAULT_FILE, Options};
 use weft_host::system::whole_file;
-use weft_model::control::Status;
 
 use super::environment::Environment;
 use super::{JsonFlag, StateArgs};
@@ -54,7 +53,7 @@ pub(super) fn backup(args: &BackupArgs, client: &Client) -> anyhow::Result<()> {
         "the backup is binary, and contains secrets; give a file, or redirect the output"
     );
 
-    let archive = match client.download("/v1/backup") {
+    let archive = match client.download(&routes::BACKUP) {
         Err(error) if error.is_unknown_path() => {
             bail!("the running daemon is too old for backups; first run: weft restart")
         }
@@ -73,12 +72,12 @@ pub(super) fn backup(args: &BackupArgs, client: &Client) -> anyhow::Result<()> {
 
     // The backup is complete, so a failure here is not the command's.
     if client
-        .get::<Status>("/v1/status")
+        .get(&routes::STATUS)
         .is_ok_and(|status| status.nodes == 1)
     {
         eprintln!("weft: note: this backup knows no other host; replace it when one has joined");
     }
-    let flags: Options = client.get("/v1/asked").unwrap_or_default();
+    let flags: Options = client.get(&routes::GIVEN_OPTIONS).unwrap_or_default();
     let configuration = flags.file.as_deref().unwrap_or(Path::new(DEFAULT_FILE));
     if configuration.exists() {
         eprintln!(
@@ -112,7 +111,7 @@ fn save(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
 
 pub(super) fn restore(args: &RestoreArgs, environment: &Environment) -> anyhow::Result<()> {
     // A daemon whose state directory was deleted has no lock there.
-    match environment.client()?.get::<serde_json::Value>("/v1/status") {
+    match environment.client()?.get(&routes::STATUS.untyped()) {
         Err(error) if error.is_not_running() => {}
         _ => bail!("weft is running on this host; first run: weft down"),
     }

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use clap::Args;
 use nix::sys::signal::{SigSet, Signal};
-use weft_client::{Client, ClientError};
+use weft_client::{Client, ClientError, routes};
 use weft_model::diagnostics::bench::{
-    Bench, BenchRequest, DEFAULT_SECONDS, Direction, Latency, MAX_SECONDS, Measured, Progress,
+    Bench, BenchRequest, DEFAULT_SECONDS, Direction, Latency, MAX_SECONDS, Measured,
 };
 
 use super::JsonFlag;
@@ -68,7 +68,7 @@ pub(super) fn bench(args: BenchArgs, client: &Client) -> anyhow::Result<ExitCode
     std::thread::spawn(move || {
         // Where the hosts have two carriers, both are measured.
         let duration = 2 * Duration::from_secs(args.seconds.into());
-        let measured = thread_client.post_for(duration, "/v1/bench", &request);
+        let measured = thread_client.post_for(duration, &routes::BENCH, &request);
         let _ = sender.send(Event::Measured(measured));
     });
 
@@ -78,12 +78,12 @@ pub(super) fn bench(args: BenchArgs, client: &Client) -> anyhow::Result<ExitCode
             Ok(Event::Measured(measured)) => break measured,
             Ok(Event::Interrupted) => {
                 clear(is_watched);
-                client.delete("/v1/bench")?;
+                client.delete(&routes::END_BENCH)?;
                 eprintln!("weft: aborted on both hosts");
                 return Ok(ExitCode::from(INTERRUPTED));
             }
             Err(RecvTimeoutError::Timeout) if is_watched => {
-                if let Ok(progress) = client.get::<Progress>("/v1/bench") {
+                if let Ok(progress) = client.get(&routes::BENCH_PROGRESS) {
                     clear(true);
                     eprint!("{:>3} %  {}", progress.percent, progress.step);
                 }

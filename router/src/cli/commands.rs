@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_daemon::background;
 use weft_host::config::{FileConfig, Options};
 use weft_host::docker;
@@ -151,7 +151,7 @@ fn ask(command: Command, client: &Client) -> anyhow::Result<()> {
         Command::Token(args) => members::invite(&args, client),
         Command::Status(args) => status::status(&args, client),
         Command::Peers(args) => {
-            let rows: Vec<PeerRow> = client.get("/v1/peers")?;
+            let rows: Vec<PeerRow> = client.get(&routes::PEERS)?;
             show::data(args.json.json, &rows, |rows| show::peers(rows, args.wide));
             Ok(())
         }
@@ -172,7 +172,7 @@ fn ask(command: Command, client: &Client) -> anyhow::Result<()> {
         Command::Apply(args) => apply::apply(&args, client),
         Command::Dns(command) => dns(command, client),
         Command::Node(NodeCommand::Ls(json)) => {
-            let rows: Vec<NodeRow> = client.get("/v1/nodes")?;
+            let rows: Vec<NodeRow> = client.get(&routes::NODES)?;
             show::data(json.json, &rows, |rows| show::nodes(rows));
             Ok(())
         }
@@ -228,7 +228,7 @@ fn path(args: &PathArgs, client: &Client) -> anyhow::Result<()> {
         return mesh::mesh(args.json, client);
     };
 
-    let rows: Vec<PeerRow> = client.get("/v1/peers")?;
+    let rows: Vec<PeerRow> = client.get(&routes::PEERS)?;
     let row = rows
         .iter()
         .find(|row| refers_to_node(peer, &row.name, &row.node));
@@ -238,7 +238,7 @@ fn path(args: &PathArgs, client: &Client) -> anyhow::Result<()> {
 }
 
 fn ps(args: &PsArgs, client: &Client) -> anyhow::Result<()> {
-    let mut rows: Vec<EndpointRow> = client.get("/v1/endpoints")?;
+    let mut rows: Vec<EndpointRow> = client.get(&routes::ENDPOINTS)?;
     rows.retain(|row| row.local || !args.local);
     show::data(args.json.json, &rows, |rows| show::endpoints(rows));
     Ok(())
@@ -286,7 +286,7 @@ fn attach(args: &AttachArgs, client: &Client) -> anyhow::Result<()> {
     };
     let attached = match existing {
         Some(existing) => existing,
-        None => client.post("/v1/attach", &request)?,
+        None => client.post(&routes::ATTACH, &request)?,
     };
     show::data(args.json.json, &attached, show::attached);
     Ok(())
@@ -303,14 +303,14 @@ fn attached_before(
     let taken = usual_ifnames().take_while(|name| *name != wanted.ifname);
     let mut which = taken.flat_map(|name| found.which(&name));
     let existing = which.find_map(|which| {
-        let checked = client.post::<Attached>("/v1/check", &CheckRequest { which });
+        let checked = client.post(&routes::CHECK, &CheckRequest { which });
         checked.ok().filter(|attached| attached.network == network)
     });
     let Some(existing) = existing else {
         return Ok(None);
     };
 
-    let rows: Vec<EndpointRow> = client.get("/v1/endpoints")?;
+    let rows: Vec<EndpointRow> = client.get(&routes::ENDPOINTS)?;
     let row = rows.iter().find(|row| row.id == existing.id);
     let has_labels = wanted
         .labels
@@ -339,7 +339,7 @@ fn own_endpoint(name: &Label, client: &Client) -> anyhow::Result<EndpointId> {
         return Ok(id);
     }
 
-    let rows: Vec<EndpointRow> = client.get("/v1/endpoints")?;
+    let rows: Vec<EndpointRow> = client.get(&routes::ENDPOINTS)?;
     let (own, others): (Vec<_>, Vec<_>) = rows
         .iter()
         .filter(|row| row.names.contains(name))
@@ -390,7 +390,7 @@ fn detach(args: &DetachArgs, client: &Client) -> anyhow::Result<()> {
     // Only the first interface that weft attached is removed.
     for references in interfaces {
         for which in references {
-            let gone: Detached = client.post("/v1/detach", &DetachRequest { which })?;
+            let gone: Detached = client.post(&routes::DETACH, &DetachRequest { which })?;
             detached.ids.extend(gone.ids);
             detached.warnings.extend(gone.warnings);
         }
@@ -416,7 +416,7 @@ fn service_command(command: ServiceCommand, client: &Client) -> anyhow::Result<(
     match command {
         ServiceCommand::Create(args) => {
             let spec = service::created(&args)?;
-            let row: ServiceRow = client.post("/v1/services", &spec)?;
+            let row: ServiceRow = client.post(&routes::CREATE_SERVICE, &spec)?;
             show::data(args.json.json, &row, show::service);
             print_notes(&row.spec, client);
             service::note_hashing_hosts(&row);
@@ -424,7 +424,7 @@ fn service_command(command: ServiceCommand, client: &Client) -> anyhow::Result<(
             note_older_nodes(&spec, client);
         }
         ServiceCommand::Ls(json) => {
-            let rows: Vec<ServiceRow> = client.get("/v1/services")?;
+            let rows: Vec<ServiceRow> = client.get(&routes::SERVICES)?;
             show::data(json.json, &rows, |rows| show::services(rows));
         }
         ServiceCommand::Inspect { name, json } => {
@@ -436,7 +436,7 @@ fn service_command(command: ServiceCommand, client: &Client) -> anyhow::Result<(
         ServiceCommand::Update(args) => {
             let present = find_service(client, &args.name)?;
             let next = service::updated(present.spec.clone(), &args)?;
-            let row: ServiceRow = client.put(&format!("/v1/services/{}", args.name), &next)?;
+            let row: ServiceRow = client.put(&routes::update_service(&args.name), &next)?;
             show::data(args.json.json, &row, show::service);
             print_notes(&row.spec, client);
             service::note_hashing_hosts(&row);
@@ -446,7 +446,7 @@ fn service_command(command: ServiceCommand, client: &Client) -> anyhow::Result<(
             note_older_nodes(&next, client);
         }
         ServiceCommand::Drain(args) => drain::service(args, client)?,
-        ServiceCommand::Rm { name } => client.delete(&format!("/v1/services/{name}"))?,
+        ServiceCommand::Rm { name } => client.delete(&routes::remove_service(&name))?,
     }
     Ok(())
 }
@@ -458,7 +458,7 @@ fn print_notes(service: &ServiceSpec, client: &Client) {
         .collect();
     addresses.retain(|address| !weft_host::publish::is_here(*address));
     if !addresses.is_empty()
-        && let Ok(nodes) = client.get::<Vec<NodeRow>>("/v1/nodes")
+        && let Ok(nodes) = client.get(&routes::NODES)
     {
         addresses.retain(|address| !nodes.iter().any(|node| node.host_addrs.contains(address)));
         for address in addresses {
@@ -487,7 +487,7 @@ fn note_older_nodes(spec: &ServiceSpec, client: &Client) {
     };
 
     // The service is created already, so a failure here is not the command's.
-    let status = client.get::<Status>("/v1/status").ok();
+    let status = client.get(&routes::STATUS).ok();
     let older = status.map(|status| status.held_back_by).unwrap_or_default();
     if !older.is_empty() {
         let names: Vec<&str> = older.iter().map(Label::as_str).collect();
@@ -500,7 +500,7 @@ fn note_older_nodes(spec: &ServiceSpec, client: &Client) {
 
 fn find_service(client: &Client, name: &ServiceName) -> anyhow::Result<ServiceRow> {
     // An older daemon ignores the filter.
-    let rows: Vec<ServiceRow> = client.get(&format!("/v1/services?name={name}"))?;
+    let rows: Vec<ServiceRow> = client.get(&routes::services_called(name))?;
     rows.into_iter()
         .find(|row| row.spec.name == *name)
         .with_context(|| format!("there is no service {name}; see: weft service ls"))
@@ -519,11 +519,11 @@ fn network(command: NetworkCommand, client: &Client) -> anyhow::Result<()> {
                 multicast: args.no_multicast.then_some(false),
             };
             // Takes longer if other nodes have to release address space.
-            let row: NetworkRow = client.post("/v1/networks", &spec)?;
+            let row: NetworkRow = client.post(&routes::CREATE_NETWORK, &spec)?;
             show::data(args.json.json, &row, show::network);
         }
         NetworkCommand::Ls(json) => {
-            let rows: Vec<NetworkRow> = client.get("/v1/networks")?;
+            let rows: Vec<NetworkRow> = client.get(&routes::NETWORKS)?;
             show::data(json.json, &rows, |rows| show::networks(rows));
         }
         NetworkCommand::Set(args) => {
@@ -531,13 +531,13 @@ fn network(command: NetworkCommand, client: &Client) -> anyhow::Result<()> {
                 network: args.name,
                 multicast: args.multicast == Switch::On,
             };
-            let set: MulticastSpec = client.post("/v1/multicast", &spec)?;
+            let set: MulticastSpec = client.post(&routes::SET_MULTICAST, &spec)?;
             show::data(args.json.json, &set, |set| {
                 let state = if set.multicast { "on" } else { "off" };
                 format!("multicast is {state} in network {}", set.network)
             });
         }
-        NetworkCommand::Rm { name } => client.delete(&format!("/v1/networks/{name}"))?,
+        NetworkCommand::Rm { name } => client.delete(&routes::remove_network(&name))?,
     }
     Ok(())
 }
@@ -545,19 +545,19 @@ fn network(command: NetworkCommand, client: &Client) -> anyhow::Result<()> {
 fn dns(command: DnsCommand, client: &Client) -> anyhow::Result<()> {
     match command {
         DnsCommand::Add { name, ip, json } => {
-            let row: NameRow = client.post("/v1/names", &NameSpec { name, ip })?;
+            let row: NameRow = client.post(&routes::ADD_NAME, &NameSpec { name, ip })?;
             show::data(json.json, &row, show::name);
         }
         DnsCommand::Ls(json) => {
-            let rows: Vec<NameRow> = client.get("/v1/names")?;
+            let rows: Vec<NameRow> = client.get(&routes::NAMES)?;
             show::data(json.json, &rows, |rows| show::names(rows));
         }
-        DnsCommand::Rm { name, ip: None } => client.delete(&format!("/v1/names/{name}"))?,
+        DnsCommand::Rm { name, ip: None } => client.delete(&routes::remove_name(&name))?,
         DnsCommand::Rm { name, ip: Some(ip) } => {
-            client.delete(&format!("/v1/names/{name}?ip={ip}"))?;
+            client.delete(&routes::remove_address(&name, ip))?;
         }
         DnsCommand::Lookup { name, json } => {
-            let status: Status = client.get("/v1/status")?;
+            let status: Status = client.get(&routes::STATUS)?;
             let found = lookup::ask(status.dns.into(), &name);
             let found = found.map_err(|error| match error.is::<lookup::NoReply>() {
                 true => anyhow::anyhow!("{error}; see: weft status"),

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_daemon::service::{self, FlagsFile};
 use weft_host::config::settings::{self, Key, Setting, Source};
 use weft_host::config::{DEFAULT_FILE, FileConfig, Options, UpConfig, edit, kernel_hostname};
@@ -189,7 +189,7 @@ impl Target {
         let status = daemon_status(&client)?;
         let target = match status {
             Some(_) => Self {
-                flags: client.get("/v1/asked")?,
+                flags: client.get(&routes::GIVEN_OPTIONS)?,
                 client,
                 status,
                 owns_stored_flags: true,
@@ -251,7 +251,7 @@ impl Target {
 
     fn settings(&self) -> Result<Vec<Setting>> {
         match self.status {
-            Some(_) => self.client.get_recent("/v1/config"),
+            Some(_) => self.client.get_recent(&routes::CONFIG),
             None => Ok(settings::in_force(
                 &self.next_config()?,
                 &settings::variables()?,
@@ -413,7 +413,7 @@ fn restart(target: &Target, key: Key, next: &UpConfig, status: &Status) -> Resul
     contact::wait_for(members.unwrap_or_default(), &target.client)?;
 
     // The summary of the start lacks the warnings of the daemon's tasks.
-    let warnings = target.client.get::<Status>("/v1/status")?.warnings;
+    let warnings = target.client.get(&routes::STATUS)?.warnings;
     for warning in warnings
         .iter()
         .filter(|text| !status.warnings.contains(text))

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Args;
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_host::config::typed::{self, TimeError};
 use weft_host::engine;
 use weft_model::objects::{DrainRequest, Drained, DrainedRow, Engine, ToDrain};
@@ -109,7 +109,7 @@ pub(crate) fn drain(
         undo,
         limit_ms: u64::try_from(limit.as_millis())?,
     };
-    Ok(client.post_for(limit, "/v1/drain", &request)?)
+    Ok(client.post_for(limit, &routes::DRAIN, &request)?)
 }
 
 pub(super) fn service(args: ServiceDrainArgs, client: &Client) -> anyhow::Result<()> {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use clap::Args;
 use clap::builder::RangedU64ValueParser;
-use weft_client::{Client, ClientError};
+use weft_client::{Client, ClientError, routes};
 use weft_model::events::{Event, Events, EventsRequest};
 
 use super::JsonFlag;
@@ -53,7 +53,7 @@ pub(super) fn events(args: &EventsArgs, client: &Client) -> anyhow::Result<()> {
         cluster: args.cluster,
         ..EventsRequest::default()
     };
-    let mut found: Events = client.post("/v1/events", &request)?;
+    let mut found: Events = client.post(&routes::EVENTS, &request)?;
     note_missing(&found);
     advance(&mut request, &found.events);
 
@@ -95,7 +95,7 @@ pub(super) fn events(args: &EventsArgs, client: &Client) -> anyhow::Result<()> {
 fn next(client: &Client, request: &EventsRequest) -> Result<Events, ClientError> {
     let end = Instant::now() + TIMEOUT;
     loop {
-        match client.post("/v1/events", request) {
+        match client.post(&routes::EVENTS, request) {
             Err(error) if error.may_pass() && Instant::now() < end => {
                 std::thread::sleep(RETRY_INTERVAL)
             }

@@ -10,12 +10,12 @@ use ipnet::IpNet;
 use qrcode::render::unicode::Dense1x2;
 use qrcode::{EcLevel, QrCode};
 use serde::Serialize;
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_core::crypto::{Random, x25519_public};
 use weft_model::layout::{WIREGUARD_MTU, WIREGUARD_PORT};
 use weft_model::objects::{
-    DetachRequest, Detached, Domain, External, ExternalAttached, ExternalRequest, OutsideTarget,
-    PublicKey, RevokeRequest, Revoked, Which,
+    DetachRequest, Domain, External, ExternalAttached, ExternalRequest, OutsideTarget, PublicKey,
+    RevokeRequest, Revoked, Which,
 };
 use weft_model::public::is_public;
 use weft_model::{Label, Secret, command};
@@ -164,7 +164,7 @@ pub(super) fn attach(
         None => External::Lan(lan.clone()),
     };
     let request = request_for(target);
-    let attached = client.post("/v1/external", &request);
+    let attached = client.post(&routes::ATTACH_EXTERNAL, &request);
     let mut attached: ExternalAttached =
         attached.map_err(|error| print_commands(error.into(), json))?;
 
@@ -190,7 +190,7 @@ pub(super) fn attach(
         let id = output.attached.id;
         let which = Which::Id(id);
         client
-            .post::<Detached>("/v1/detach", &DetachRequest { which })
+            .post(&routes::DETACH, &DetachRequest { which })
             .with_context(|| {
                 format!(
                     "the device's private key is lost; run: {}",
@@ -237,7 +237,7 @@ pub(super) fn revoke(device: &Label, json: bool, client: &Client) -> anyhow::Res
     let request = RevokeRequest {
         device: device.clone(),
     };
-    let revoked: Revoked = client.post("/v1/external/revoke", &request)?;
+    let revoked: Revoked = client.post(&routes::REVOKE, &request)?;
 
     show::data(json, &revoked, |revoked| match &revoked.pending[..] {
         [] => format!("revoked the key of {device}; done: the device is detached"),

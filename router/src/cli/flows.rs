@@ -6,7 +6,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Args;
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_host::config::typed::{self, TimeError};
 use weft_inspect::flows::lines::{Choice, Line, TopRequest, lines};
 use weft_model::diagnostics::placement::PlacementRequest;
@@ -82,7 +82,7 @@ pub(super) fn flows(args: &FlowsArgs, client: &Client) -> anyhow::Result<()> {
         return placement::placement(&request, args.json, client);
     }
 
-    let rows: Vec<FlowRow> = client.get("/v1/flows")?;
+    let rows: Vec<FlowRow> = client.get(&routes::FLOWS)?;
     let lines = lines(&rows, &[], &args.choice, None);
     show::data(args.json.json, &lines, |lines| table(lines));
     Ok(())
@@ -115,7 +115,7 @@ pub(super) fn top(args: &TopArgs, client: &Client) -> anyhow::Result<()> {
         left = left.map(|left| left - 1);
         left != Some(0) && !show::output::is_lost()
     };
-    Ok(client.stream(args.every, "/v1/top", &request, show)?)
+    Ok(client.stream(args.every, &routes::TOP, &request, show)?)
 }
 
 fn table(lines: &[Line]) -> String {

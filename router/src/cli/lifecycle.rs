@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
-use weft_client::{Client, ClientError};
+use weft_client::{Client, ClientError, Empty, routes};
 use weft_core::token;
 use weft_daemon::background::{self, Origin, Ready, Summary};
 use weft_daemon::{logfile, service};
@@ -15,7 +15,6 @@ use weft_host::config::{FileConfig, Options, Token, UpConfig, kernel_hostname};
 use weft_inspect::hosts::{HostState, HostStatus};
 use weft_model::control::{FindRequest, Status, Warning};
 use weft_model::objects::{EndpointKind, EndpointRow, NodeRow};
-use weft_model::ports::rows::PortList;
 use weft_model::{ErrorKind, Proto, command};
 
 use super::environment::{Environment, need_root};
@@ -110,7 +109,7 @@ pub(super) fn up(args: UpArgs, environment: Environment) -> anyhow::Result<ExitC
 
 /// `weft up` while a daemon runs.
 fn change_flags(given: Options, status: Status, client: &Client, json: bool) -> anyhow::Result<()> {
-    let before = client.get::<Options>("/v1/asked")?.without(&given.unset);
+    let before = client.get(&routes::GIVEN_OPTIONS)?.without(&given.unset);
     match with_new_flags(given, &status, client)? {
         Some(config) => {
             check_restart(&config, &status)?;
@@ -173,7 +172,7 @@ fn run_in_foreground(config: UpConfig, json: bool) -> anyhow::Result<ExitCode> {
 }
 
 fn is_in_foreground(client: &Client) -> anyhow::Result<bool> {
-    Ok(client.get::<Options>("/v1/asked")?.foreground)
+    Ok(client.get(&routes::GIVEN_OPTIONS)?.foreground)
 }
 
 /// Has the running daemon look for the other members at the addresses in this invitation:
@@ -184,7 +183,7 @@ fn is_for_another_cluster(client: &Client, token: &Token, status: &Status) -> an
     let is_other = cluster.to_string() != status.cluster;
 
     let token = token.expose().to_owned();
-    let found: Result<serde_json::Value, _> = client.post("/v1/nodes/find", &FindRequest { token });
+    let found = client.post(&routes::FIND_NODES, &FindRequest { token });
     match found {
         Ok(_) => Ok(is_other),
         Err(ClientError::Remote(error)) if is_other => {
@@ -212,7 +211,7 @@ fn move_to_other_cluster(
     client: &Client,
     json: bool,
 ) -> anyhow::Result<()> {
-    let current: Options = client.get("/v1/asked")?;
+    let current: Options = client.get(&routes::GIVEN_OPTIONS)?;
     if current.foreground && !service::runs(status.pid) {
         bail!(
             "weft runs in the foreground on this host, under a service manager or in a terminal: \
@@ -249,7 +248,7 @@ fn start_daemon(config: &UpConfig, client: &Client, json: bool) -> anyhow::Resul
     if service::is_for(config) {
         // The daemon keeps running even if it can't be handed to the service manager.
         match service::start(config) {
-            Ok(()) => summary.pid = client.get::<Status>("/v1/status")?.pid,
+            Ok(()) => summary.pid = client.get(&routes::STATUS)?.pid,
             Err(error) => eprintln!("weft: note: weft won't start after a reboot: {error:#}"),
         }
     }
@@ -278,7 +277,7 @@ fn with_new_flags(
         foreground: false,
         ..given
     };
-    let current: Options = client.get("/v1/asked")?;
+    let current: Options = client.get(&routes::GIVEN_OPTIONS)?;
     let is_in_foreground = current.foreground;
     let wanted = given.over(&current);
     let file = FileConfig::load(wanted.file.as_deref())?;
@@ -308,19 +307,19 @@ fn with_new_flags(
 pub(super) fn restart(args: &RestartArgs, environment: &Environment) -> anyhow::Result<()> {
     need_root("weft restart")?;
     let client = environment.client()?;
-    let mut current: Options = client.get("/v1/asked")?;
+    let mut current: Options = client.get(&routes::GIVEN_OPTIONS)?;
     current.run_dir = Some(environment.run_dir()?);
     let file = FileConfig::load(environment.file_flag.as_deref().or(current.file.as_deref()))?;
 
     let summary = if current.foreground {
-        let status = client.get("/v1/status")?;
+        let status = client.get(&routes::STATUS)?;
         check_replaceable(&current, &status)?;
         let next = next_start::flags(&client, &current, &status)?;
         let next = next.check(file, &kernel_hostname())?;
         check_restart(&next, &status)?;
         confirm_ports(&client, &next)?;
         service::restart(None)?;
-        already_up(client.get("/v1/status")?)
+        already_up(client.get(&routes::STATUS)?)
     } else {
         let next = current.check(file, &kernel_hostname())?;
         confirm_ports(&client, &next)?;
@@ -374,7 +373,7 @@ pub(super) fn check_restart(next: &UpConfig, status: &Status) -> anyhow::Result<
 /// Warns if the next daemon takes a published port for its tunnels, and asks in a terminal.
 pub(super) fn confirm_ports(client: &Client, next: &UpConfig) -> anyhow::Result<()> {
     // A restart must work also if the daemon is too old or too damaged to answer.
-    let Ok(published) = client.get::<PortList>("/v1/ports/local") else {
+    let Ok(published) = client.get(&routes::LOCAL_PORTS) else {
         return Ok(());
     };
 
@@ -402,7 +401,7 @@ pub(super) fn replace_daemon(
         return hand_over(client, config);
     }
     service::restart(Some(&config))?;
-    Ok(already_up(client.get("/v1/status")?))
+    Ok(already_up(client.get(&routes::STATUS)?))
 }
 
 fn hand_over(client: &Client, mut config: UpConfig) -> anyhow::Result<Summary> {
@@ -444,7 +443,7 @@ fn already_up(status: Status) -> Summary {
 pub(super) fn daemon_status(client: &Client) -> anyhow::Result<Option<Status>> {
     let begun = Instant::now();
     loop {
-        match client.get("/v1/status") {
+        match client.get(&routes::STATUS) {
             Ok(status) => return Ok(Some(status)),
             Err(error) if error.is_not_running() => return Ok(None),
             Err(ClientError::Lost { .. }) if begun.elapsed() < EXIT_TIMEOUT => {
@@ -478,7 +477,7 @@ pub(super) fn down(environment: &Environment, args: &DownArgs) -> anyhow::Result
 
 /// Whether this host was invited as an ephemeral one, which leaves the cluster when it stops.
 fn is_ephemeral(client: &Client) -> bool {
-    let nodes: Vec<NodeRow> = client.get("/v1/nodes").unwrap_or_default();
+    let nodes: Vec<NodeRow> = client.get(&routes::NODES).unwrap_or_default();
     nodes.iter().any(|node| node.me && node.ephemeral)
 }
 
@@ -486,7 +485,7 @@ fn is_ephemeral(client: &Client) -> bool {
 /// are not asked.
 fn confirm_disconnect(client: &Client, until: &str, yes: bool) -> anyhow::Result<()> {
     // Without a daemon, the list is unknown.
-    let mut rows: Vec<EndpointRow> = client.get("/v1/endpoints").unwrap_or_default();
+    let mut rows: Vec<EndpointRow> = client.get(&routes::ENDPOINTS).unwrap_or_default();
     rows.retain(|row| row.local && row.kind == EndpointKind::Container);
     if rows.is_empty() {
         return Ok(());
@@ -520,9 +519,8 @@ fn take_down(
         return Ok(Vec::new());
     };
 
-    let current: Option<Options> = client.get("/v1/asked").ok();
-    let empty = serde_json::json!({});
-    match client.post::<serde_json::Value>("/v1/down", &empty) {
+    let current: Option<Options> = client.get(&routes::GIVEN_OPTIONS).ok();
+    match client.post(&routes::DOWN, &Empty {}) {
         Ok(_) => wait_for_end(status.pid)?,
         // The daemon exited or was killed during the request, perhaps before it removed everything.
         Err(ClientError::Lost { .. }) => {
@@ -588,7 +586,7 @@ pub(super) fn reset(environment: &Environment, args: &DownArgs) -> anyhow::Resul
 
 /// Warns if only workers would remain, and asks in a terminal.
 fn confirm_last_administrator(client: &Client, state_dir: &Path, yes: bool) -> anyhow::Result<()> {
-    let is_last = match client.get::<Vec<NodeRow>>("/v1/nodes") {
+    let is_last = match client.get(&routes::NODES) {
         Ok(members) => NodeRow::only_administrator(&members).is_some_and(|only| only.me),
         // A reset must work with damaged state, too.
         Err(_) => weft_daemon::is_last_administrator(state_dir).unwrap_or(false),
@@ -607,7 +605,7 @@ fn confirm_last_administrator(client: &Client, state_dir: &Path, yes: bool) -> a
 
 /// Says how Compose projects keep a network, while the daemon can still move them.
 fn note_projects(client: &Client) {
-    let projects: Vec<String> = client.get("/v1/compose/projects").unwrap_or_default();
+    let projects: Vec<String> = client.get(&routes::COMPOSE_PROJECTS).unwrap_or_default();
     if !projects.is_empty() {
         eprintln!(
             "weft: note: these Compose projects are on weft: {}. To keep one working on bridges, \
@@ -642,7 +640,7 @@ fn leave_cluster(client: &Client, state_dir: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
 
-    let left = client.post::<serde_json::Value>("/v1/leave", &serde_json::json!({}));
+    let left = client.post(&routes::LEAVE, &Empty {});
     match left {
         Ok(_) if status.nodes > 1 => {
             eprintln!("weft: left the cluster; the other nodes reclaim its addresses");
@@ -667,7 +665,7 @@ fn reason_to_stay(client: &Client, status: &Status) -> Option<&'static str> {
 
     for _ in 0..STATUS_ATTEMPTS {
         // A daemon before 0.6.0 can't ask the others.
-        let mut others: Vec<HostStatus> = client.get("/v1/status/cluster").ok()?;
+        let mut others: Vec<HostStatus> = client.get(&routes::CLUSTER_STATUS).ok()?;
         others.retain(|host| !host.me);
         if others.iter().flat_map(|h| &h.warnings).any(reports_copy) {
             return Some(RUNS_TWICE);

@@ -1,6 +1,6 @@
 //! Commands that invite and remove hosts, and replace the cluster's secret.
 
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_model::command;
 use weft_model::control::{Status, TokenReply, TokenRequest};
 use weft_model::objects::{AfterTheft, Liveness, NodeRow, Rekeying, RemoveRequest, Removed};
@@ -23,7 +23,7 @@ pub(super) fn invite(args: &TokenArgs, client: &Client) -> anyhow::Result<()> {
         ephemeral: args.ephemeral,
         force: args.force,
     };
-    let reply: TokenReply = client.post("/v1/token", &request)?;
+    let reply: TokenReply = client.post(&routes::TOKEN, &request)?;
     show::data(args.json.json, &reply, |reply| reply.token.clone());
 
     if request.reusable && !request.no_invite {
@@ -60,7 +60,7 @@ pub(super) fn remove_node(args: &NodeRmArgs, client: &Client) -> anyhow::Result<
         cancel: args.cancel,
         stolen: args.stolen,
     };
-    let removed: Removed = client.post("/v1/nodes/remove", &request)?;
+    let removed: Removed = client.post(&routes::REMOVE_NODE, &request)?;
 
     show::data(args.json.json, &removed, |removed| {
         if let Some(left) = &removed.stolen {
@@ -89,7 +89,7 @@ pub(super) fn remove_node(args: &NodeRmArgs, client: &Client) -> anyhow::Result<
 }
 
 fn confirm_removal(args: &NodeRmArgs, client: &Client) -> anyhow::Result<()> {
-    let mut others: Vec<NodeRow> = client.get("/v1/nodes")?;
+    let mut others: Vec<NodeRow> = client.get(&routes::NODES)?;
     others.retain(|row| !row.me);
     let is_meant = |row: &&NodeRow| {
         refers_to_node(&args.node, &row.name, &row.node)
@@ -118,10 +118,9 @@ fn confirm_removal(args: &NodeRmArgs, client: &Client) -> anyhow::Result<()> {
 }
 
 pub(super) fn rekey(args: &NodeRekeyArgs, client: &Client) -> anyhow::Result<()> {
-    let route = "/v1/nodes/rekey";
     let rekeying: Rekeying = match args.status {
-        true => client.get(route)?,
-        false => client.post(route, &())?,
+        true => client.get(&routes::REKEYING)?,
+        false => client.post(&routes::REKEY, &())?,
     };
 
     show::data(args.json.json, &rekeying, |rekeying| {
@@ -151,7 +150,7 @@ pub(super) fn rekey(args: &NodeRekeyArgs, client: &Client) -> anyhow::Result<()>
 
 /// Describes a daemon before 0.6.0, which keeps running after an upgrade until it is restarted.
 fn older_daemon(client: &Client) -> Option<String> {
-    let Status { version, .. } = client.get("/v1/status").ok()?;
+    let Status { version, .. } = client.get(&routes::STATUS).ok()?;
     let numbers = version
         .split('.')
         .map_while(|part| part.parse::<u32>().ok());

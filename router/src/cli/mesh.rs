@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_model::diagnostics::mesh::{HostPath, Mesh};
 
 use super::JsonFlag;
@@ -15,7 +15,7 @@ const MAX_REMARKS: usize = 8;
 const BANDS: [f64; 9] = [1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0];
 
 pub(super) fn mesh(json: JsonFlag, client: &Client) -> anyhow::Result<()> {
-    let mesh: Mesh = client.get("/v1/paths")?;
+    let mesh: Mesh = client.get(&routes::PATHS)?;
     show::data(json.json, &mesh, |mesh| text(mesh, show::screen()));
     Ok(())
 }

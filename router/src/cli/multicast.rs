@@ -1,7 +1,7 @@
 //! `weft multicast`: the groups that containers have joined.
 
 use clap::Subcommand;
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_model::multicast::{GroupMember, GroupRow, MulticastView};
 
 use super::JsonFlag;
@@ -29,7 +29,7 @@ Related commands:
 pub(super) fn run(command: MulticastCommand, client: &Client) -> anyhow::Result<()> {
     match command {
         MulticastCommand::Ls(json) => {
-            let view: MulticastView = client.get("/v1/multicast")?;
+            let view: MulticastView = client.get(&routes::MULTICAST)?;
             show::data(json.json, &view, text);
         }
     }

@@ -1,7 +1,7 @@
 //! The flags and variables that the successor of a running daemon gets.
 
 use anyhow::{Result, bail};
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_daemon::service;
 use weft_host::config::settings::{self, Key, Setting, Source};
 use weft_host::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR, FileConfig, Options, directory};
@@ -23,7 +23,7 @@ pub(super) fn flags(client: &Client, current: &Options, status: &Status) -> Resu
         return Ok(current.clone());
     }
 
-    let in_force: Vec<Setting> = match client.get("/v1/config") {
+    let in_force: Vec<Setting> = match client.get(&routes::CONFIG) {
         // Versions before 0.6.0 can't tell the sources, so all their options count as the unit's.
         Err(error) if error.is_unknown_path() => Vec::new(),
         answer => answer?,

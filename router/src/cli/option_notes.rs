@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_host::config::settings::{self, Key, Setting, Source};
 use weft_host::config::{FileConfig, Options, kernel_hostname};
 use weft_model::command;
@@ -36,7 +36,7 @@ pub(super) fn unapplied(client: &Client) {
     let Some((_, file)) = options_of(client) else {
         return;
     };
-    let Ok(all) = client.get::<Vec<Setting>>("/v1/config") else {
+    let Ok(all) = client.get(&routes::CONFIG) else {
         return;
     };
 
@@ -110,7 +110,7 @@ fn overrides_file(setting: &Setting) -> bool {
 }
 
 fn options_of(client: &Client) -> Option<(Options, FileConfig)> {
-    let flags: Options = client.get("/v1/asked").ok()?;
+    let flags: Options = client.get(&routes::GIVEN_OPTIONS).ok()?;
     let file = FileConfig::load(flags.file.as_deref()).ok()?;
     Some((flags, file))
 }

@@ -1,6 +1,6 @@
 //! `weft flows --placement`: suggests containers to move closer to their peers.
 
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_model::diagnostics::placement::{Hint, Placement, PlacementRequest};
 
 use super::JsonFlag;
@@ -11,7 +11,7 @@ pub(super) fn placement(
     json: JsonFlag,
     client: &Client,
 ) -> anyhow::Result<()> {
-    let placement: Placement = client.post("/v1/placement", request)?;
+    let placement: Placement = client.post(&routes::PLACEMENT, request)?;
     show::data(json.json, &placement, text);
     Ok(())
 }

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_model::objects::{
     Explanation, ModeSpec, PolicyChange, PolicyChanges, PolicyMode, PolicyView, Rule, RuleRow,
     Selector, ServersByPort, Suggestions,
@@ -128,14 +128,14 @@ pub(super) fn run(command: PolicyCommand, client: &Client) -> anyhow::Result<()>
             each_rule(client, &from, to, PolicyChange::Remove)?;
         }
         PolicyCommand::Ls(json) => {
-            let policy: PolicyView = client.get("/v1/policy")?;
+            let policy: PolicyView = client.get(&routes::POLICY)?;
             show::data(json.json, &policy, list);
         }
         PolicyCommand::Explain(RuleArgs { from, to, json }) => {
             let all: Vec<Explanation> = to
                 .rules(&from)
                 .iter()
-                .map(|rule| client.post("/v1/policy/explain", rule))
+                .map(|rule| client.post(&routes::EXPLAIN, rule))
                 .collect::<Result<_, _>>()?;
             show_each(json.json, &all, explained);
             if !all.iter().all(|explanation| explanation.allowed) {
@@ -143,7 +143,7 @@ pub(super) fn run(command: PolicyCommand, client: &Client) -> anyhow::Result<()>
             }
         }
         PolicyCommand::Suggest(args) => suggest(args, client)?,
-        PolicyCommand::Export => show::line(&exported(&client.get("/v1/policy")?)),
+        PolicyCommand::Export => show::line(&exported(&client.get(&routes::POLICY)?)),
         PolicyCommand::Apply(args) => apply(&args, client)?,
         PolicyCommand::Watch(args) => set_mode(args, PolicyMode::Watch, client)?,
         PolicyCommand::Enforce(args) => set_mode(args, PolicyMode::Enforce, client)?,
@@ -154,7 +154,7 @@ pub(super) fn run(command: PolicyCommand, client: &Client) -> anyhow::Result<()>
 
 fn set_mode(args: NetworkArgs, mode: PolicyMode, client: &Client) -> anyhow::Result<()> {
     let network = args.network;
-    let applied: ModeSpec = client.post("/v1/policy/mode", &ModeSpec { network, mode })?;
+    let applied: ModeSpec = client.post(&routes::SET_POLICY_MODE, &ModeSpec { network, mode })?;
     show::data(args.json.json, &applied, mode_text);
     Ok(())
 }
@@ -171,7 +171,7 @@ fn each_rule(
         changes: rules.into_iter().map(change).collect(),
         ..PolicyChanges::default()
     };
-    Ok(client.post("/v1/policy/changes", &request)?)
+    Ok(client.post(&routes::CHANGE_POLICY, &request)?)
 }
 
 /// Shows the result for each port. In JSON, only several ports make a list.
@@ -185,9 +185,9 @@ fn show_each<T: serde::Serialize>(json: bool, all: &Vec<T>, words: fn(&T) -> Str
 }
 
 fn suggest(args: NetworkArgs, client: &Client) -> anyhow::Result<()> {
-    let policy: PolicyView = client.get("/v1/policy")?;
+    let policy: PolicyView = client.get(&routes::POLICY)?;
     let mode = mode_of(&policy, &args.network)?;
-    let mut found: Suggestions = client.get("/v1/policy/suggestions")?;
+    let mut found: Suggestions = client.get(&routes::SUGGESTIONS)?;
     found
         .rules
         .retain(|row| row.networks.contains(&args.network));
@@ -245,7 +245,7 @@ fn apply(args: &ApplyArgs, client: &Client) -> anyhow::Result<()> {
     let wanted = PolicyFile::parse(&text);
     let wanted = wanted.with_context(|| args.file.display().to_string())?;
 
-    let policy: PolicyView = client.get("/v1/policy")?;
+    let policy: PolicyView = client.get(&routes::POLICY)?;
     for ModeSpec { network, .. } in &wanted.modes {
         mode_of(&policy, network)
             .with_context(|| format!("{}: nothing was changed", args.file.display()))?;
@@ -284,7 +284,7 @@ pub(super) fn submit(
         dry_run,
         lenient: true,
     };
-    Ok(client.post("/v1/policy/changes", &request)?)
+    Ok(client.post(&routes::CHANGE_POLICY, &request)?)
 }
 
 pub(super) fn warn_of(rows: Vec<RuleRow>) {

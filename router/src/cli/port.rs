@@ -1,7 +1,7 @@
 //! `weft port`.
 
 use clap::{Args, Subcommand};
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_model::objects::{PortReservation, Published, ReleaseRequest};
 
 use super::JsonFlag;
@@ -50,7 +50,7 @@ pub(super) fn run(command: PortCommand, client: &Client) -> anyhow::Result<()> {
         PortCommand::Ls(args) => {
             show::data(
                 args.json.json,
-                &client.get_recent("/v1/ports")?,
+                &client.get_recent(&routes::PORTS)?,
                 show::ports,
             );
             Ok(())
@@ -64,7 +64,7 @@ fn release(args: &ReleaseArgs, client: &Client) -> anyhow::Result<()> {
         ports: args.port.span(),
         addr: args.port.addr,
     };
-    let ended: Vec<PortReservation> = client.post("/v1/ports/release", &request)?;
+    let ended: Vec<PortReservation> = client.post(&routes::RELEASE_PORT, &request)?;
     show::data(args.json.json, &ended, |ended| {
         let lines = ended.iter().map(|r| {
             format!(

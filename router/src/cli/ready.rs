@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use weft_client::{Client, ClientError};
+use weft_client::{Client, ClientError, routes};
 use weft_model::control::Readiness;
 
 use super::JsonFlag;
@@ -29,13 +29,13 @@ pub(crate) struct ReadyArgs {
 }
 
 pub(super) fn ready(args: &ReadyArgs, client: &Client) -> ExitCode {
-    let path = if args.local {
-        "/v1/ready?local"
+    let route = if args.local {
+        routes::LOCALLY_READY
     } else {
-        "/v1/ready"
+        routes::READY
     };
     let answer = client
-        .get_within(TIMEOUT, path)
+        .get_within(TIMEOUT, &route)
         .unwrap_or_else(|error| match error {
             ClientError::NotRunning(_) => Readiness::no("not-running", error.to_string()),
             ClientError::Starting { .. } => Readiness::no("starting", error.to_string()),

@@ -31,10 +31,10 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::Pid;
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_host::system::connections;
 use weft_model::control::Status;
-use weft_model::objects::{AttachRequest, Attached, DetachRequest, Detached, Target, Which};
+use weft_model::objects::{AttachRequest, Attached, DetachRequest, Target, Which};
 
 use crate::cli::RunArgs;
 use crate::cli::service::labels;
@@ -76,7 +76,7 @@ pub(crate) struct InsideArgs {
 
 pub(crate) fn run(args: &RunArgs, client: &Client, run_dir: &Path) -> anyhow::Result<ExitCode> {
     // Fails early if there is no daemon.
-    let _: Status = client.get("/v1/status")?;
+    let _: Status = client.get(&routes::STATUS)?;
     let signals = receive_signals()?;
     let mut inside = Inside::spawn(args)?;
     let attached = match attach(args, client, inside.child.id()) {
@@ -130,7 +130,7 @@ fn attach(args: &RunArgs, client: &Client, pid: u32) -> anyhow::Result<Attached>
         own_name_servers: false,
         engine: None,
     };
-    Ok(client.post("/v1/attach", &request)?)
+    Ok(client.post(&routes::ATTACH, &request)?)
 }
 
 /// Errors are only reported: the command has ended, and the daemon would notice the missing
@@ -139,7 +139,7 @@ fn detach(client: &Client, attached: &Attached) {
     let request = DetachRequest {
         which: Which::Id(attached.id),
     };
-    if let Err(error) = client.post::<Detached>("/v1/detach", &request)
+    if let Err(error) = client.post(&routes::DETACH, &request)
         && !error.is_not_running()
     {
         eprintln!("weft: can't detach {}: {error}", attached.id);
@@ -383,7 +383,7 @@ fn enter_namespaces(parent: i32, hostname: Option<&str>) -> anyhow::Result<()> {
 
 /// `weft exec`: executes the command in weft's network namespace.
 pub(crate) fn exec(command: &[OsString], client: &Client) -> anyhow::Result<ExitCode> {
-    let status: Status = client.get("/v1/status")?;
+    let status: Status = client.get(&routes::STATUS)?;
     let path = Path::new("/run/netns").join(&status.netns);
     let netns = File::open(&path)
         .with_context(|| format!("can't open weft's namespace {}", path.display()))?;

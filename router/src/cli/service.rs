@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, bail};
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_compose::warning::joined;
 use weft_host::external::missing_version;
 use weft_model::control::Warning;
@@ -416,7 +416,7 @@ pub(crate) fn selector(pairs: &[(String, String)]) -> anyhow::Result<BTreeMap<St
 /// Points out the selected services that cover several Compose projects by their name.
 pub(super) fn note_shared_names(client: &Client, is_selected: impl Fn(&str) -> bool) {
     // The change is made already, and older daemons lack the route.
-    let notes: Vec<Warning> = client.get("/v1/shared-names").unwrap_or_default();
+    let notes: Vec<Warning> = client.get(&routes::SHARED_NAMES).unwrap_or_default();
     for note in notes {
         if note
             .fields
@@ -451,8 +451,7 @@ pub(super) fn note_project_scheduling(spec: &ServiceSpec) {
 
 /// Adds the numbers of all hosts to the backends.
 pub(super) fn add_connections(row: &mut ServiceRow, client: &Client) {
-    let report: ConnectionReport = match client.get(&format!("/v1/backends?name={}", row.spec.name))
-    {
+    let report: ConnectionReport = match client.get(&routes::backends_of(&row.spec.name)) {
         Ok(report) => report,
         // Daemons before 0.7.0 don't count.
         Err(error) if error.is_unknown_path() => return,
@@ -477,8 +476,8 @@ pub(crate) fn warn_of_missing_versions(service: &ServiceRow, client: &Client) {
     }
 
     // The service exists already, so a failure here is not the command's.
-    let rows: Vec<EndpointRow> = client.get("/v1/endpoints").unwrap_or_default();
-    let nodes: Vec<NodeRow> = client.get("/v1/nodes").unwrap_or_default();
+    let rows: Vec<EndpointRow> = client.get(&routes::ENDPOINTS).unwrap_or_default();
+    let nodes: Vec<NodeRow> = client.get(&routes::NODES).unwrap_or_default();
     let host_addrs: Vec<_> = nodes.into_iter().flat_map(|n| n.host_addrs).collect();
     for row in rows {
         if !service.states.iter().any(|backend| backend.id == row.id) {

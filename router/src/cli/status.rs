@@ -4,16 +4,14 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use serde::Serialize;
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_inspect::hosts::{self, HostState, HostStatus};
 use weft_model::command;
-use weft_model::control::{Severity, Status};
+use weft_model::control::Severity;
 
 use super::JsonFlag;
 use crate::doctor::{self, Diagnosis};
 use crate::show;
-
-const ROUTE: &str = "/v1/status/cluster";
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
@@ -35,14 +33,10 @@ struct ClusterDiagnosis {
 
 pub(super) fn status(args: &StatusArgs, client: &Client) -> anyhow::Result<()> {
     if args.cluster {
-        let hosts: Vec<HostStatus> = client.get_recent(ROUTE)?;
+        let hosts: Vec<HostStatus> = client.get_recent(&routes::CLUSTER_STATUS)?;
         show::data(args.json.json, &hosts, |hosts| text(hosts));
     } else {
-        show::data(
-            args.json.json,
-            &client.get::<Status>("/v1/status")?,
-            show::status,
-        );
+        show::data(args.json.json, &client.get(&routes::STATUS)?, show::status);
     }
     Ok(())
 }
@@ -55,7 +49,7 @@ pub(super) fn diagnose_cluster(
 ) -> bool {
     // Each of the two can wait for a silent host.
     let (mut own, answer) = std::thread::scope(|scope| {
-        let answer = scope.spawn(|| client.get_recent::<Vec<HostStatus>>(ROUTE));
+        let answer = scope.spawn(|| client.get_recent(&routes::CLUSTER_STATUS));
         (examine(), answer.join().expect("a request does not panic"))
     });
     let mut hosts = answer.unwrap_or_else(|error| {

@@ -13,7 +13,7 @@ use nix::errno::Errno;
 use nix::net::if_::if_nametoindex;
 use nix::sys::socket::{LinkAddr, recvfrom, setsockopt, sockopt::RcvBufForce};
 use socket2::{Domain, Protocol, Socket, Type};
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_model::tap::{Tap, TapRequest};
 
 use crate::show;
@@ -55,7 +55,7 @@ pub(super) fn tap(args: &TapArgs, client: &Client) -> anyhow::Result<()> {
         bail!("can't write pcap to a terminal: pipe it to tcpdump -nr -, or write it to a file");
     }
 
-    let tap: Tap = client.post("/v1/tap", &request)?;
+    let tap: Tap = client.post(&routes::TAP, &request)?;
     let weft_netns = weft_kernel::WeftNetns::open(&tap.netns)?;
     let (socket, device) = weft_netns.run(|| open(tap.device.as_deref()))??;
     eprintln!("weft: capturing packets of {}, until ctrl-C", tap.of);

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_model::Proto;
 use weft_model::diagnostics::{Why, WhyRequest};
 
@@ -58,7 +58,7 @@ pub(super) fn why(args: WhyArgs, client: &Client) -> anyhow::Result<ExitCode> {
         port,
         proto,
     };
-    let why: Why = client.post("/v1/why", &request)?;
+    let why: Why = client.post(&routes::WHY, &request)?;
 
     show::data(args.json.json, &why, words);
     Ok(if why.works {

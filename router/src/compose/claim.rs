@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_compose::arguments::{Arguments, StartKind};
 use weft_compose::constraints;
 use weft_compose::dependencies::awaited;
@@ -140,7 +140,7 @@ impl<'a> Claimant<'a> {
 
         let post = |request: &ClaimRequest| {
             self.client
-                .post_for(CLAIM_TIMEOUT, "/v1/compose/claim", request)
+                .post_for(CLAIM_TIMEOUT, &routes::COMPOSE_CLAIM, request)
         };
         let claimed: Claimed = match post(&request) {
             Err(error) if error.is_unknown_field() => {
@@ -182,7 +182,7 @@ impl<'a> Claimant<'a> {
             services: created.cloned().collect(),
             pid: std::process::id(),
         };
-        let _: serde_json::Value = self.client.post("/v1/compose/plan", &plan)?;
+        self.client.post(&routes::COMPOSE_PLAN, &plan)?;
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_compose::arguments::Arguments;
 use weft_compose::model::{Condition, Model, Port};
 use weft_compose::rows::{local_row, rows_of};
@@ -13,7 +13,7 @@ use weft_model::compose::ProjectState;
 use weft_model::objects::ServiceState;
 use weft_model::text::plain;
 
-use super::list::{project_name, project_path};
+use super::list::project_name;
 use super::program::{Compose, is_pipe};
 
 /// The commands must also work while the daemon is down or hangs.
@@ -36,8 +36,7 @@ pub(super) fn report(
         return None;
     }
     let project = project_name(arguments, compose).ok()??;
-    let Ok(state) = client.get_within::<ProjectState>(DAEMON_TIMEOUT, &project_path(&project))
-    else {
+    let Ok(state) = client.get_within(DAEMON_TIMEOUT, &routes::project(&project)) else {
         return Some((project, None));
     };
 

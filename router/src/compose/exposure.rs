@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use weft_client::{Client, ClientError};
+use weft_client::{Client, ClientError, routes};
 use weft_compose::model::{Model, Service};
 use weft_compose::services::{local_target, protocol};
 use weft_model::Label;
@@ -32,7 +32,7 @@ pub(super) fn notes(
         names: Label::near(name).into_iter().collect(),
         ports: write_container_ports(&ports),
     };
-    match client.post::<Vec<Exposure>>("/v1/ports/exposure", &request) {
+    match client.post(&routes::EXPOSURE, &request) {
         // An older daemon can't tell.
         Err(error) if error.is_unknown_path() => Ok(Vec::new()),
         answer => Ok(in_words(name, &answer?)),

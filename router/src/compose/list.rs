@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_compose::arguments::Arguments;
 use weft_compose::rows::{all_rows, rows_of};
 use weft_model::compose::{ProjectState, ServiceOnHost};
@@ -15,13 +15,8 @@ use weft_model::objects::ContainerPorts;
 use super::program::Compose;
 use crate::show;
 
-pub(super) fn project_path(project: &str) -> String {
-    let escaped: String = project.bytes().map(|byte| format!("%{byte:02x}")).collect();
-    format!("/v1/compose/projects/{escaped}")
-}
-
 pub(super) fn project_state(client: &Client, project: &str) -> Result<ProjectState> {
-    Ok(client.get(&project_path(project))?)
+    Ok(client.get(&routes::project(project))?)
 }
 
 /// Returns `None` if Compose can't read the project.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_compose::arguments::Arguments;
 use weft_compose::networks::bridge;
 use weft_model::compose::{LeaveRequest, Left};
@@ -87,7 +87,7 @@ pub(super) fn release(
         dependencies: BTreeMap::new(),
         ..request.clone()
     };
-    let left: Left = request_move(client, "/v1/compose/release", &request, &basic)?;
+    let left: Left = request_move(client, &routes::COMPOSE_RELEASE, &request, &basic)?;
     vips::remove_with_last_host(client, project, &state);
 
     show::data(arguments.has(&["--json"]), &left, |left| {

@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_compose::arguments::Arguments;
 use weft_compose::replicas::{dropped_port, lack, needed_counts, to_drain};
 use weft_model::compose::{EndingRequest, Replica};
 use weft_model::objects::{Drained, ServiceState};
 
 use super::docker;
-use super::list::project_path;
 use crate::remote::AWAITS_REPLICAS_VARIABLE;
 use crate::show::warn_if_unconfirmed;
 
@@ -68,10 +67,7 @@ impl<'a> Replicas<'a> {
     }
 
     pub(super) fn current(&self) -> Result<Vec<Replica>> {
-        match self
-            .client
-            .get(&format!("{}/replicas", project_path(self.project)))
-        {
+        match self.client.get(&routes::project_replicas(self.project)) {
             Err(error) if error.is_unknown_path() => Ok(Vec::new()),
             answer => Ok(answer?),
         }
@@ -108,7 +104,7 @@ impl<'a> Replicas<'a> {
         };
         let drained: Drained = self
             .client
-            .post_for(longest, "/v1/compose/drain", &request)?;
+            .post_for(longest, &routes::COMPOSE_DRAIN, &request)?;
         warn_if_unconfirmed(&drained);
         Ok(())
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use weft_client::{Client, WRITE_TIMEOUT};
+use weft_client::{Client, Post, WRITE_TIMEOUT, routes};
 use weft_compose::arguments::{Arguments, StartKind};
 use weft_compose::dependencies::{awaited, awaited_at_end};
 use weft_compose::findings::Findings;
@@ -123,7 +123,7 @@ impl<'a> Start<'a> {
         // A daemon that has just started asks the engine only once it may write.
         let engine: EngineState = self
             .client
-            .get_within(WRITE_TIMEOUT, "/v1/compose/engine")?;
+            .get_within(WRITE_TIMEOUT, &routes::COMPOSE_ENGINE)?;
         self.compose.check_engine(&engine.id)?;
         let candidates = request.candidates(self.model);
         let (project, _) = examine(self.model, &engine, &candidates);
@@ -316,7 +316,7 @@ impl<'a> Start<'a> {
             request.config_hashes = self.config_hashes(services)?;
         }
 
-        let answer: Moved = request_move(self.client, "/v1/compose/hold", &request, &basic)?;
+        let answer: Moved = request_move(self.client, &routes::COMPOSE_HOLD, &request, &basic)?;
         for container in &answer.repaired {
             eprintln!("weft: restarted {container}, which had lost its network");
         }
@@ -515,12 +515,14 @@ impl<'a> Start<'a> {
 /// Asks the daemon for a move. `basic` is the request without the fields that 0.5.0 refuses.
 pub(super) fn request_move<R: Serialize, T: DeserializeOwned>(
     client: &Client,
-    path: &str,
+    route: &Post<R, T>,
     request: &R,
     basic: &R,
 ) -> Result<T> {
-    match client.post_for(MOVE_TIMEOUT, path, request) {
-        Err(error) if error.is_unknown_field() => Ok(client.post_for(MOVE_TIMEOUT, path, basic)?),
+    match client.post_for(MOVE_TIMEOUT, route, request) {
+        Err(error) if error.is_unknown_field() => {
+            Ok(client.post_for(MOVE_TIMEOUT, route, basic)?)
+        }
         answer => Ok(answer?),
     }
 }

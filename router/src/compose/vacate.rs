@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_compose::arguments::Arguments;
 use weft_model::command;
 use weft_model::compose::{ProjectState, VacateRequest};
@@ -34,7 +34,7 @@ pub(super) fn run(
         services: arguments.operands.iter().cloned().collect(),
         with_data,
     };
-    match client.post::<Vec<String>>("/v1/compose/vacate", &request) {
+    match client.post(&routes::COMPOSE_VACATE, &request) {
         Ok(kept) => {
             if let Ok(state) = project_state(client, &request.project) {
                 report_second_copies(&request, &state);

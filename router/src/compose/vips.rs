@@ -3,21 +3,19 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use weft_client::{Client, ClientError};
+use weft_client::{Client, ClientError, routes};
 use weft_compose::model::Model;
 use weft_compose::warning::joined;
 use weft_model::command;
 use weft_model::compose::{EngineState, ProjectState, ProjectVips};
 use weft_model::objects::{ProjectVip, ServiceSpec, ServiceState, query_name};
 
-use super::list::project_path;
-
 fn read(client: &Client, project: &str) -> Result<ProjectVips, ClientError> {
-    client.get(&format!("{}/vips", project_path(project)))
+    client.get(&routes::project_vips(project))
 }
 
 fn remove(client: &Client, spec: &ServiceSpec) -> Result<(), ClientError> {
-    client.delete(&format!("/v1/services/{}", spec.name))
+    client.delete(&routes::remove_service(&spec.name))
 }
 
 /// Creates the virtual IPs of the file, and removes those that the services `here` no longer have.
@@ -72,7 +70,7 @@ pub(super) fn reconcile(client: &Client, model: &Model, here: &[&String]) -> Res
     }
     for spec in missing {
         // The same command may run on another host at this moment.
-        if let Err(error) = client.post::<serde_json::Value>("/v1/services", spec)
+        if let Err(error) = client.post(&routes::CREATE_SERVICE.untyped(), spec)
             && !has(&read(client, &model.name)?.services, spec)
         {
             return Err(error.into());
@@ -93,7 +91,7 @@ fn wanted(client: &Client, model: &Model, names: &[&String]) -> Result<Vec<Servi
         return Ok(Vec::new());
     }
 
-    let engine: EngineState = client.get("/v1/compose/engine")?;
+    let engine: EngineState = client.get(&routes::COMPOSE_ENGINE)?;
     let mut specs = Vec::new();
     for &name in names {
         let keys = model.services[name].networks.keys();

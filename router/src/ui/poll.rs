@@ -5,19 +5,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use weft_client::{Client, ClientError};
+use weft_client::{Client, ClientError, Get, routes};
 use weft_model::ErrorKind;
 use weft_model::events::{Event, Events, EventsRequest};
 
-/// GET requests, by the field of the answer.
-const PARTS: [(&str, &str); 6] = [
-    ("status", "/v1/status"),
-    ("nodes", "/v1/nodes"),
-    ("peers", "/v1/peers"),
-    ("services", "/v1/services"),
-    ("endpoints", "/v1/endpoints"),
-    ("networks", "/v1/networks"),
-];
 /// Number of the first parts that every view needs.
 const BRIEF: usize = 2;
 /// Number of past events that the page shows.
@@ -69,9 +60,10 @@ pub(super) fn poll(client: &Client, request: &PollRequest) -> Result<PollReply, 
         Err(error) => reply.without("events", error)?,
     }
 
-    let count = if request.brief { BRIEF } else { PARTS.len() };
-    for &(name, path) in &PARTS[..count] {
-        match client.get(path) {
+    let parts = parts();
+    let count = if request.brief { BRIEF } else { parts.len() };
+    for (name, route) in &parts[..count] {
+        match client.get(route) {
             Ok(answer) => {
                 reply.parts.insert(name, answer);
             }
@@ -81,13 +73,25 @@ pub(super) fn poll(client: &Client, request: &PollRequest) -> Result<PollReply, 
     Ok(reply)
 }
 
+/// Returns the requests, by the field of the answer.
+fn parts() -> [(&'static str, Get<Value>); 6] {
+    [
+        ("status", routes::STATUS.untyped()),
+        ("nodes", routes::NODES.untyped()),
+        ("peers", routes::PEERS.untyped()),
+        ("services", routes::SERVICES.untyped()),
+        ("endpoints", routes::ENDPOINTS.untyped()),
+        ("networks", routes::NETWORKS.untyped()),
+    ]
+}
+
 fn events(client: &Client, poll: &PollRequest) -> Result<Events, ClientError> {
     let request = EventsRequest {
         after: poll.after.clone(),
         cluster: poll.cluster,
         wait_ms: poll.wait_ms.min(LONGEST_WAIT_MS),
     };
-    client.post("/v1/events", &request)
+    client.post(&routes::EVENTS, &request)
 }
 
 impl PollReply {

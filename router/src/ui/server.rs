@@ -17,8 +17,7 @@ use hyper_util::service::TowerToHyperService;
 use serde::Serialize;
 use serde_json::json;
 use tokio::sync::Semaphore;
-use weft_client::{Client, ClientError};
-use weft_model::control::Status;
+use weft_client::{Client, ClientError, routes};
 
 use super::files;
 use super::guard::{Key, is_own};
@@ -46,7 +45,7 @@ struct Ui {
 
 /// Serves the page until ctrl-C.
 pub(crate) fn serve(client: Client, port: Option<u16>) -> anyhow::Result<()> {
-    match client.get::<Status>("/v1/status") {
+    match client.get(&routes::STATUS) {
         Err(error @ ClientError::Denied(_)) => return Err(error.into()),
         // The page shows the error as well, and continues once the daemon answers.
         Err(error) => eprintln!("weft: note: {error}"),

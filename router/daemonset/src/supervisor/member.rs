@@ -3,6 +3,7 @@
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, anyhow, bail};
+use weft_client::routes;
 use weft_core::token::Token;
 use weft_daemon::SavedNode;
 use weft_model::control::TokenReply;
@@ -171,7 +172,7 @@ impl Supervisor<'_> {
     async fn invite(&self, own: &Own, content: &Content, mut changes: Changes) -> Result<()> {
         let previous = content.invitation.as_ref().map(Token::body);
         let request = election::invitation_request(own, previous);
-        let reply: TokenReply = daemon::call(move |client| client.post("/v1/token", &request))
+        let reply: TokenReply = daemon::call(move |client| client.post(&routes::TOKEN, &request))
             .await
             .map_err(|error| anyhow!("can't create an invitation: {error}"))?;
 

@@ -1,7 +1,6 @@
 //! One request to the daemon, with enough data to describe it.
 
-use serde_json::Value;
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_host::services::objects::Change;
 use weft_model::NetworkName;
 use weft_model::objects::{
@@ -32,18 +31,22 @@ pub(super) enum Step {
 impl Step {
     pub(super) fn execute(&self, client: &Client) -> anyhow::Result<()> {
         match self {
-            Self::CreateNetwork(spec) => _ = client.post::<Value>("/v1/networks", spec)?,
-            Self::RemoveNetwork(name) => client.delete(&format!("/v1/networks/{name}"))?,
-            Self::SetMulticast(spec) => _ = client.post::<Value>("/v1/multicast", spec)?,
-            Self::CreateService(spec) => note_hashing_hosts(&client.post("/v1/services", spec)?),
-            Self::UpdateService { old, new } => {
-                let path = format!("/v1/services/{}", new.name);
-                note_hashing_hosts(&client.put(&path, &explicit(old, new))?);
+            Self::CreateNetwork(spec) => {
+                _ = client.post(&routes::CREATE_NETWORK.untyped(), spec)?
             }
-            Self::RemoveService(spec) => client.delete(&format!("/v1/services/{}", spec.name))?,
-            Self::AddName(spec) => _ = client.post::<Value>("/v1/names", spec)?,
+            Self::RemoveNetwork(name) => client.delete(&routes::remove_network(name))?,
+            Self::SetMulticast(spec) => _ = client.post(&routes::SET_MULTICAST.untyped(), spec)?,
+            Self::CreateService(spec) => {
+                note_hashing_hosts(&client.post(&routes::CREATE_SERVICE, spec)?)
+            }
+            Self::UpdateService { old, new } => {
+                let route = routes::update_service(&new.name);
+                note_hashing_hosts(&client.put(&route, &explicit(old, new))?);
+            }
+            Self::RemoveService(spec) => client.delete(&routes::remove_service(&spec.name))?,
+            Self::AddName(spec) => _ = client.post(&routes::ADD_NAME.untyped(), spec)?,
             Self::RemoveName(NameSpec { name, ip }) => {
-                client.delete(&format!("/v1/names/{name}?ip={ip}"))?
+                client.delete(&routes::remove_address(name, *ip))?
             }
             Self::Policy(changes) => policy::warn_of(policy::submit(changes, false, client)?),
         }

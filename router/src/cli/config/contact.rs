@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_inspect::hosts::{HostState, HostStatus};
 use weft_model::objects::{Liveness, NodeRow};
 
@@ -25,8 +25,8 @@ struct LostMembers(Vec<String>);
 
 /// Asks all other members. The liveness stands in for the answer of a member that is too old.
 pub(super) fn answering(client: &Client) -> Result<Members> {
-    let hosts: Vec<HostStatus> = client.get_recent("/v1/status/cluster")?;
-    let nodes: Vec<NodeRow> = client.get("/v1/nodes")?;
+    let hosts: Vec<HostStatus> = client.get_recent(&routes::CLUSTER_STATUS)?;
+    let nodes: Vec<NodeRow> = client.get(&routes::NODES)?;
 
     let answering = hosts.into_iter().filter(|host| match host.state {
         HostState::TooOld => nodes

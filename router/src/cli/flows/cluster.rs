@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use weft_client::Client;
+use weft_client::{Client, routes};
 use weft_inspect::flows::lines::{Choice, Sort};
 use weft_inspect::flows::map::data::{Arrow, ArrowState, BoxKind, Map, MapBox};
 use weft_model::Proto;
@@ -17,20 +17,20 @@ const PAUSE: Duration = Duration::from_millis(750);
 const MAX_PAUSES: usize = 8;
 
 pub(super) fn flows(choice: &Choice, json: JsonFlag, client: &Client) -> anyhow::Result<()> {
-    let mut map: Map = client.get_recent("/v1/map")?;
+    let mut map: Map = client.get_recent(&routes::MAP)?;
     for _ in 0..MAX_PAUSES {
         if !map.measuring {
             break;
         }
         std::thread::sleep(PAUSE);
-        map = client.get("/v1/map")?;
+        map = client.get(&routes::MAP)?;
     }
 
     if let Some(name) = &choice.of {
         keep_only(&mut map, name);
         // A host without connections has no box.
         if map.boxes.is_empty() {
-            let hosts: Vec<NodeRow> = client.get("/v1/nodes")?;
+            let hosts: Vec<NodeRow> = client.get(&routes::NODES)?;
             anyhow::ensure!(
                 hosts.iter().any(|host| host.name.as_str() == name.as_str()),
                 "nothing on the map is named {name:?}; for all connections, run: weft flows --cluster"
