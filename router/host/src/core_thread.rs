@@ -3,6 +3,7 @@
 //! considered dead.
 
 mod clock;
+mod passes;
 mod worker;
 
 use std::net::{IpAddr, SocketAddr};
@@ -25,6 +26,7 @@ use weft_model::{EndpointId, ErrorKind, NodeId, NodeName, Now, PeerNumber};
 
 use crate::error::ApiError;
 use crate::store::disk::{Disk, DiskEvent};
+pub use passes::Passes;
 use worker::{Outlets, Worker};
 
 pub use clock::Clock;
@@ -213,6 +215,11 @@ impl Core {
     /// Returns the current view, or `None` before the node is a member.
     pub fn view(&self) -> Option<Arc<View>> {
         self.view.borrow().clone()
+    }
+
+    /// Returns the driver for a background task that follows the view.
+    pub fn passes(&self) -> Passes {
+        Passes::new(self.watch())
     }
 
     /// Returns a receiver that is notified when the view changes.

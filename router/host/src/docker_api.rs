@@ -150,18 +150,17 @@ impl DockerApi {
     }
 
     async fn maintain(&self, directory: &Path) {
-        let mut views = self.core.watch();
-        let mut changes = self.containers.changes();
-        let mut engine_changes = self.engine.changes();
+        let mut passes = self
+            .core
+            .passes()
+            .also_on(self.containers.changes())
+            .also_on(self.engine.changes())
+            .with_pause(PASS_INTERVAL);
         let mut fetcher = Fetcher::new(self.core.clone(), self.containers.clone());
         let mut silence = Silence::default();
         let started = Instant::now();
 
-        loop {
-            changes.borrow_and_update();
-            let Some(view) = views.borrow_and_update().clone() else {
-                return;
-            };
+        while let Some(view) = passes.next_or(fetcher.next()).await {
             if !view.may_publish(&view.me) {
                 return self.report(vec![StackWarning::ListUnavailable {
                     why: NO_RIGHT.to_owned(),
@@ -191,14 +190,8 @@ impl DockerApi {
             let mounts = mounted_sockets(&local, directory);
             self.report([list::older_hosts(&view), fetcher.warnings(&view), mounts].concat());
 
-            sleep(PASS_INTERVAL).await;
-            let needs_retry = !is_fetched || !is_complete || !silence.is_empty();
-            tokio::select! {
-                changed = views.changed() => if changed.is_err() { return },
-                _ = changes.changed() => {}
-                () = engine_changes.next() => {}
-                Some(()) = fetcher.next() => {}
-                () = sleep(RETRY_INTERVAL), if needs_retry => {}
+            if !is_fetched || !is_complete || !silence.is_empty() {
+                passes.repeat_in(RETRY_INTERVAL);
             }
         }
     }

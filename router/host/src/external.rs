@@ -51,7 +51,7 @@ use crate::reconcile::thread::Kernel;
 /// Interval at which the addresses of devices are saved, and failures are retried.
 const DEVICE_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which changes that have failed are tried again.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 
 pub struct Externals {
     core: Core,
@@ -303,11 +303,20 @@ impl Externals {
 
     /// Never waits for the disk, so that a revoked device is cut off at once.
     async fn watch_endpoints(self: &Arc<Self>) {
-        let mut views = self.core.watch();
+        let mut passes = self.core.passes();
         let mut targets = TargetTasks::default();
         let mut had_devices = false;
 
-        while let Some(view) = self.core.view() {
+        loop {
+            let ended = async {
+                let id = targets.tasks.join_next().await?.ok()?;
+                targets.watched.remove(&id);
+                Some(())
+            };
+            let Some(view) = passes.next_or(ended).await else {
+                return;
+            };
+
             targets.start_missing(self, &view);
 
             // One more pass after the last device is gone closes the port.
@@ -317,24 +326,20 @@ impl Externals {
             }
             had_devices = has_devices;
 
-            tokio::select! {
-                changed = views.changed() => if changed.is_err() { return },
-                Some(Ok(id)) = targets.tasks.join_next() => drop(targets.watched.remove(&id)),
-                () = tokio::time::sleep(DEVICE_INTERVAL), if has_devices => {}
+            if has_devices {
+                passes.repeat_in(DEVICE_INTERVAL);
             }
         }
     }
 
     async fn watch_slow_changes(self: &Arc<Self>) {
-        let mut views = self.core.watch();
-        while let Some(view) = self.core.view() {
+        let mut passes = self.core.passes();
+        while let Some(view) = passes.next().await {
             self.reconcile_marker(&view).await;
             self.detach_revoked(&view).await;
 
-            let has_externals = view.own_externals().next().is_some();
-            tokio::select! {
-                changed = views.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(RETRY_INTERVAL), if has_externals => {}
+            if view.own_externals().next().is_some() {
+                passes.repeat_in(RESYNC_INTERVAL);
             }
         }
     }

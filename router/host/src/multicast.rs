@@ -47,7 +47,7 @@ use port::{Dropped, Port};
 use routes::Routes;
 
 /// Interval at which interfaces that could not be opened are tried again.
-const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a warning remains after the last dropped packet.
 const WARNING_LIFETIME: Duration = Duration::from_secs(60);
 /// Most packets from other hosts that wait.
@@ -101,23 +101,17 @@ impl Multicast {
 
     /// Keeps a task for each container in a network with multicast.
     async fn watch_containers(self: Arc<Self>) {
-        let mut views = self.core.watch();
-        let mut changes = self.containers.changes();
-        let mut ticks = tokio::time::interval(RETRY_INTERVAL);
+        let mut passes = self.core.passes().also_on(self.containers.changes());
         let mut tasks = Tasks::default();
         loop {
-            let view = views.borrow_and_update().clone();
-            if let Some(view) = view {
-                self.clone().update_tasks(&view, &mut tasks);
-            }
+            // A task ends when the interface of its container is gone.
+            let ended = async { tasks.all.join_next().await.map(drop) };
+            let Some(view) = passes.next_or(ended).await else {
+                return;
+            };
 
-            tokio::select! {
-                changed = views.changed() => if changed.is_err() { return },
-                changed = changes.changed() => if changed.is_err() { return },
-                // The interface of a container is gone.
-                Some(_) = tasks.all.join_next() => {}
-                _ = ticks.tick() => {}
-            }
+            self.clone().update_tasks(&view, &mut tasks);
+            passes.repeat_in(RESYNC_INTERVAL);
         }
     }
 

@@ -217,17 +217,14 @@ pub async fn watch<F: Future<Output = Option<Vec<Warning>>>>(
         version: env!("CARGO_PKG_VERSION").to_owned(),
     });
 
-    let mut views = event_log.core.watch();
+    let mut passes = event_log.core.passes();
     let mut before: Option<Snapshot> = None;
     let mut last_view: Option<Arc<View>> = None;
     let mut refused = Refused::default();
 
-    loop {
+    while let Some(view) = passes.next().await {
         let begun = Instant::now();
-        let view = views.borrow_and_update().clone();
-        if let Some(view) = view
-            && let Some(mut warnings) = warnings().await
-        {
+        if let Some(mut warnings) = warnings().await {
             // Redundant with `node-down` and `node-up`.
             warnings.retain(|warning| warning.code != "host-down");
             let peers = rows::peers(&view, &event_log.core.peers().await, &packets.counters());
@@ -255,12 +252,8 @@ pub async fn watch<F: Future<Output = Option<Vec<Warning>>>>(
             }
         }
 
-        let settle = SETTLE.max(begun.elapsed() * PAUSE_FACTOR);
-        tokio::select! {
-            changed = views.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(RESYNC_INTERVAL) => {}
-        }
-        tokio::time::sleep(settle).await;
+        passes.set_batch_window(SETTLE.max(begun.elapsed() * PAUSE_FACTOR));
+        passes.repeat_in(RESYNC_INTERVAL);
     }
 }
 

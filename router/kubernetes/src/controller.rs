@@ -59,21 +59,15 @@ impl Controller {
     }
 
     async fn reconcile_on_changes(&self) {
-        let mut objects = self.watcher.changes();
-        let mut views = self.attacher.core.watch();
-        let mut attachments = self.attacher.containers.changes();
-        loop {
-            objects.mark_unchanged();
-            views.mark_unchanged();
-            attachments.mark_unchanged();
+        let mut passes = self
+            .attacher
+            .core
+            .passes()
+            .also_on(self.watcher.changes())
+            .also_on(self.attacher.containers.changes())
+            .with_pause(PASS_INTERVAL);
+        while passes.next().await.is_some() {
             self.reconcile(None).await;
-
-            tokio::time::sleep(PASS_INTERVAL).await;
-            tokio::select! {
-                changed = views.changed() => if changed.is_err() { return },
-                _ = objects.changed() => {}
-                _ = attachments.changed() => {}
-            }
         }
     }
 

@@ -523,26 +523,29 @@ async fn record_events(daemon: Arc<Daemon>) {
 /// don't depend on it.
 async fn label_host(daemon: Arc<Daemon>, config: UpConfig) {
     daemon.core.may_write().await;
-    let Ok(view) = daemon.core.current_view() else {
-        return;
-    };
-    let Some(mut host) = view.own_endpoints().find(|e| e.is_host()).cloned() else {
-        return;
-    };
+    let mut passes = daemon.core.passes();
+    while let Some(view) = passes.next().await {
+        let Some(mut host) = view.own_endpoints().find(|e| e.is_host()).cloned() else {
+            return;
+        };
 
-    host.set_host_settings(&HostSettings {
-        open_ports: config.allow_host.clone(),
-        names: config.names.clone(),
-        has_docker_api: config.options.docker_api,
-        has_network_policy: config.options.kubernetes.is_some(),
-    });
-    let result = daemon.core.command(Command::Describe {
-        id: host.id,
-        names: host.names,
-        labels: host.labels.to_map(),
-    });
-    if let Err(error) = result.await {
-        warn!(%error, "can't tell the other hosts this host's open ports and DNS names");
+        host.set_host_settings(&HostSettings {
+            open_ports: config.allow_host.clone(),
+            names: config.names.clone(),
+            has_docker_api: config.options.docker_api,
+            has_network_policy: config.options.kubernetes.is_some(),
+        });
+        let result = daemon.core.command(Command::Describe {
+            id: host.id,
+            names: host.names,
+            labels: host.labels.to_map(),
+        });
+        match result.await {
+            Ok(_) => return,
+            Err(error) => passes.fail(format!(
+                "can't tell the other hosts this host's open ports and DNS names: {error}"
+            )),
+        }
     }
 }
 
@@ -550,15 +553,11 @@ async fn label_host(daemon: Arc<Daemon>, config: UpConfig) {
 async fn watch_view(daemon: Arc<Daemon>) {
     let attacher = daemon.attacher();
     let publisher = daemon.publisher();
-    let mut views = daemon.core.watch();
+    let mut passes = daemon.core.passes();
     let mut published: Option<Arc<View>> = None;
-    let mut passes = ViewPasses::start(daemon.kernel.clone());
+    let mut kernel_passes = ViewPasses::start(daemon.kernel.clone());
 
-    while views.changed().await.is_ok() {
-        let Some(view) = views.borrow_and_update().clone() else {
-            continue;
-        };
-
+    while let Some(view) = passes.next().await {
         attacher.update_addresses(&view).await;
         if !attacher.orphans(&view).is_empty() {
             // In a task of its own, because it waits until nothing is being attached.
@@ -569,13 +568,10 @@ async fn watch_view(daemon: Arc<Daemon>) {
         let is_published = published
             .as_ref()
             .is_some_and(|before| view.has_same_services(before));
-        if !is_published {
-            let updated = publisher.update().await;
-            if updated.is_ok() {
-                published = Some(view.clone());
-            }
+        if !is_published && publisher.update().await.is_ok() {
+            published = Some(view.clone());
         }
-        passes.request(view);
+        kernel_passes.request(view);
     }
 }
 

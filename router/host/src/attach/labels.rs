@@ -19,6 +19,7 @@ use weft_model::{EndpointId, ErrorKind};
 use super::{Attacher, PODMAN_ID_PREFIX, engines, pods};
 use crate::containers::attachments::{Attachment, Namespace};
 use crate::core_thread::Clock;
+use crate::core_thread::Passes;
 use crate::engine;
 use crate::error::ApiError;
 use crate::warning::stack::StackWarning;
@@ -185,6 +186,7 @@ impl Attacher {
         &self,
         view: &View,
         applied: &mut BTreeMap<EndpointId, Applied>,
+        passes: &mut Passes,
     ) -> Vec<DaemonWarning> {
         let mut before = std::mem::take(applied);
         let mut warnings = BTreeSet::new();
@@ -214,6 +216,9 @@ impl Attacher {
                 match self.core.command(command).await {
                     Ok(Reply::Attached(now)) if !now.is_blank() => relabelled = Some(now),
                     other => {
+                        if other.is_err() {
+                            passes.retry();
+                        }
                         debug!(
                             endpoint = %id,
                             error = ?other.err(),
@@ -268,26 +273,22 @@ struct Applied {
 
 /// Runs for as long as the daemon lives.
 pub async fn watch(attacher: Attacher, reported: Reported) {
-    let mut views = attacher.core.watch();
-    let mut changes = attacher.containers.changes();
+    let changes = attacher.containers.changes();
+    let mut passes = attacher
+        .core
+        .passes()
+        .also_on(changes)
+        .with_pause(PASS_INTERVAL);
     let mut applied = BTreeMap::new();
 
-    loop {
-        changes.borrow_and_update();
-        let view = views.borrow_and_update().clone();
-        if let Some(view) = view {
-            let warnings = attacher.reconcile_labels(&view, &mut applied).await;
-            let known = reported.present();
-            for warning in warnings.iter().filter(|warning| !known.contains(warning)) {
-                warn!("{warning}");
-            }
-            reported.set(warnings);
+    while let Some(view) = passes.next().await {
+        let warnings = attacher
+            .reconcile_labels(&view, &mut applied, &mut passes)
+            .await;
+        let known = reported.present();
+        for warning in warnings.iter().filter(|warning| !known.contains(warning)) {
+            warn!("{warning}");
         }
-
-        tokio::time::sleep(PASS_INTERVAL).await;
-        tokio::select! {
-            changed = views.changed() => if changed.is_err() { return },
-            _ = changes.changed() => {}
-        }
+        reported.set(warnings);
     }
 }

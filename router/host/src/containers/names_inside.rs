@@ -22,9 +22,9 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use anyhow::{Context, Result};
+use futures_util::FutureExt;
 use nix::sys::socket::{SockType, getsockopt, sockopt};
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
@@ -53,8 +53,6 @@ use crate::system::service_manager;
 const PODMAN_DOMAIN: &str = ".dns.podman";
 /// Number of TCP connections that may wait to be accepted.
 const BACKLOG: i32 = 128;
-/// Pause after the kernel has refused to change a namespace's rules.
-const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// All containers with such a server on this host.
 pub struct NamesInside {
@@ -168,21 +166,12 @@ impl NamesInside {
 
     /// Keeps the redirected queries of all namespaces in line with the view.
     pub async fn watch(self: Arc<Self>, core: Core) {
-        let mut views = core.watch();
-        loop {
-            let view = views.borrow_and_update().clone();
-            let mut has_failed = false;
-            if let Some(view) = view
-                && let Err(error) = self.select_queries(&view).await
-            {
-                warn!(%error, "can't change which DNS queries of a container weft gets");
-                has_failed = true;
-            }
-
-            tokio::select! {
-                changed = views.changed() => if changed.is_err() { return },
-                () = self.added.notified() => {}
-                () = tokio::time::sleep(RETRY_DELAY), if has_failed => {}
+        let mut passes = core.passes();
+        while let Some(view) = passes.next_or(self.added.notified().map(Some)).await {
+            if let Err(error) = self.select_queries(&view).await {
+                passes.fail(format!(
+                    "can't change which DNS queries of a container weft gets: {error}"
+                ));
             }
         }
     }

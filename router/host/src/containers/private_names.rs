@@ -208,8 +208,8 @@ impl PrivateNames {
         self.0.borrow().listing
     }
 
-    pub(crate) fn changes(&self) -> Changes {
-        Changes(self.0.subscribe())
+    pub(crate) fn changes(&self) -> watch::Receiver<impl Send + Sync + use<>> {
+        self.0.subscribe()
     }
 
     pub(crate) fn with_projects<T>(&self, read: impl FnOnce(&ProjectNames) -> T) -> T {
@@ -381,17 +381,6 @@ impl PrivateNames {
             inner.listing = Listing::Away;
             has_changed
         });
-    }
-}
-
-/// Subscription to changes of the engine's containers.
-pub(crate) struct Changes(watch::Receiver<Inner>);
-
-impl Changes {
-    pub(crate) async fn next(&mut self) {
-        if self.0.changed().await.is_err() {
-            std::future::pending().await
-        }
     }
 }
 

@@ -55,7 +55,7 @@ impl Stops {
     }
 
     /// Returns a receiver that is notified when a mark begins or ends.
-    pub(crate) fn changes(&self) -> watch::Receiver<impl Sized + use<>> {
+    pub(crate) fn changes(&self) -> watch::Receiver<impl Send + Sync + use<>> {
         self.0.subscribe()
     }
 }

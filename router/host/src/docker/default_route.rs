@@ -184,7 +184,7 @@ impl Driver {
         let is_unknown = |listed: &&Listed| self.private.summary_of(&listed.id).is_none();
         let inspected = async {
             while containers.iter().filter(is_unknown).count() > 1 {
-                changes.next().await;
+                let _ = changes.changed().await;
             }
         };
         let _ = tokio::time::timeout(INSPECTION_TIMEOUT, inspected).await;

@@ -83,34 +83,27 @@ impl Container {
 
 /// Runs for as long as the daemon lives.
 pub async fn watch(core: Core, containers: Arc<Containers>, reported: Reported) {
-    let mut views = core.watch();
-    let mut changes = containers.changes();
+    let mut passes = core.passes().also_on(containers.changes());
     // Containers that may have rules. At first these are all, because an earlier daemon may have
     // left some.
     let mut restricted = candidates(&containers);
     let mut next = tokio::time::Instant::now();
-    loop {
-        changes.borrow_and_update();
-        let view = views.borrow_and_update().clone();
-        if let Some(view) = view {
-            let mut present = candidates(&containers);
-            present.retain(|_, container| container.restrictions(&view).any(|is_closed| is_closed));
-            if tokio::time::Instant::now() >= next || !present.keys().eq(restricted.keys()) {
-                next = tokio::time::Instant::now() + INTERVAL;
-                let before = std::mem::take(&mut restricted);
-                let pass = spawn_blocking(move || (reconcile(&view, &before, &present), present));
-                let Ok((warnings, present)) = pass.await else {
-                    return;
-                };
-                restricted = present;
-                reported.set(warnings.into_iter().map(DaemonWarning::Policy).collect());
-            }
+    while let Some(view) = passes.next().await {
+        let mut present = candidates(&containers);
+        present.retain(|_, container| container.restrictions(&view).any(|is_closed| is_closed));
+        if tokio::time::Instant::now() >= next || !present.keys().eq(restricted.keys()) {
+            next = tokio::time::Instant::now() + INTERVAL;
+            let before = std::mem::take(&mut restricted);
+            let pass = spawn_blocking(move || (reconcile(&view, &before, &present), present));
+            let Ok((warnings, present)) = pass.await else {
+                return;
+            };
+            restricted = present;
+            reported.set(warnings.into_iter().map(DaemonWarning::Policy).collect());
         }
 
-        tokio::select! {
-            changed = views.changed() => if changed.is_err() { return },
-            _ = changes.changed() => {}
-            () = tokio::time::sleep_until(next), if !restricted.is_empty() => {}
+        if !restricted.is_empty() {
+            passes.repeat_at(next);
         }
     }
 }

@@ -60,8 +60,6 @@ pub(crate) enum ConnectError {
 /// Directory in the run directory with a file for each container with rules. The file holds the
 /// port of its listener.
 const DIRECTORY: &str = "proxied";
-/// Delay before a failed setup is repeated.
-const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval for checking whether the next daemon has taken over, or weft was stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to accept connections that were redirected before the rules changed.
@@ -187,30 +185,26 @@ pub async fn watch(publisher: Publisher, run_dir: PathBuf, weft_netns: PathBuf) 
     let proxy_listeners = relays.proxy_listeners().clone();
     proxy_listeners.dir.get_or_init(|| run_dir.join(DIRECTORY));
 
-    let mut views = publisher.core.watch();
-    let mut changes = containers.changes();
-    let mut found = containers.ipv4_only.subscribe();
-    loop {
-        let mut is_complete = true;
-        changes.borrow_and_update();
-        let view = views.borrow_and_update().clone();
+    let found = containers.ipv4_only.subscribe();
+    let mut passes = publisher
+        .core
+        .passes()
+        .also_on(containers.changes())
+        .also_on(found.clone());
+    while let Some(view) = passes.next().await {
         // Before the first check, the listeners of an earlier daemon would seem needless.
-        let ipv4_only = found.borrow_and_update().clone();
-        if let Some((view, ipv4_only)) = view.zip(ipv4_only) {
-            let mut frontends = frontends(&view);
-            ipv4_only::add(&view, &ipv4_only, &mut frontends);
-            let wanted = frontends.len();
-            proxy_listeners
-                .reconcile(containers, &relays, frontends)
-                .await;
-            is_complete = proxy_listeners.all.borrow().values().flatten().count() >= wanted;
-        }
+        let Some(ipv4_only) = found.borrow().clone() else {
+            continue;
+        };
 
-        tokio::select! {
-            changed = views.changed() => if changed.is_err() { break },
-            _ = changes.changed() => {}
-            _ = found.changed() => {}
-            () = tokio::time::sleep(RETRY_INTERVAL), if !is_complete => {}
+        let mut frontends = frontends(&view);
+        ipv4_only::add(&view, &ipv4_only, &mut frontends);
+        let wanted = frontends.len();
+        proxy_listeners
+            .reconcile(containers, &relays, frontends)
+            .await;
+        if proxy_listeners.all.borrow().values().flatten().count() < wanted {
+            passes.retry();
         }
     }
 
@@ -260,9 +254,11 @@ impl ProxyListeners {
             }
 
             let wants_header = !frontend.mappings.is_empty();
+            let failed_before = matches!(self.all.borrow().get(&id), Some(Err(_)));
             let opened = self.open(id, Arc::new(netns), frontend, relays).await;
             if let Err(why) = &opened
                 && wants_header
+                && !failed_before
             {
                 warn!(
                     endpoint = %id, why = why.to_string(),

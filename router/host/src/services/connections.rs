@@ -49,17 +49,13 @@ struct Gathered<T> {
 
 /// Reads the kernel's counters before their sets fill up, or another container gets an address.
 pub async fn watch(services: Services) {
-    let mut views = services.core.watch();
-    loop {
+    let mut passes = services.core.passes().with_pause(MIN_PAUSE);
+    while passes.next().await.is_some() {
         // Reports show the error.
         if let Err(error) = services.sent_from_here(Vec::new()).await {
             debug!(%error, "can't read the balancer's counters");
         }
-
-        tokio::time::sleep(MIN_PAUSE).await;
-        if let Ok(Err(_)) = tokio::time::timeout(MAX_PAUSE, views.changed()).await {
-            return;
-        }
+        passes.repeat_in(MAX_PAUSE);
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tracing::{info, warn};
+use tracing::info;
 use weft_model::objects::{
     Endpoint, HealthCheck, Liveness, ServicePort, ServiceSpec, declared_check, declared_selector,
     declared_services, is_declared,
@@ -17,8 +17,6 @@ use crate::error::ApiError;
 /// Changes within this time are handled together, because containers of one deployment start on
 /// several hosts at once.
 const BATCH_WINDOW: Duration = Duration::from_millis(200);
-/// Delay before a failed change is repeated.
-const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Change that this host has to make.
 #[derive(Debug, PartialEq, Eq)]
@@ -30,27 +28,17 @@ enum Step {
 
 pub async fn watch(services: Services) {
     services.core.may_write().await;
-    let mut views = services.core.watch();
-    loop {
-        let view = views.borrow_and_update().clone();
-        let steps = view.map(|view| steps(&view)).unwrap_or_default();
-        let mut refused = false;
-        for step in steps {
-            let done = services.apply(&step).await;
-            if let Err(error) = done {
-                warn!(?step, error = %error.0, "can't apply what containers declare; trying again");
-                refused = true;
-            }
-        }
+    let mut passes = services.core.passes();
+    passes.set_batch_window(BATCH_WINDOW);
 
-        let changed = async {
-            let changed = views.changed().await;
-            tokio::time::sleep(BATCH_WINDOW).await;
-            changed
-        };
-        tokio::select! {
-            changed = changed => if changed.is_err() { return },
-            () = tokio::time::sleep(RETRY_INTERVAL), if refused => {}
+    while let Some(view) = passes.next().await {
+        for step in steps(&view) {
+            if let Err(error) = services.apply(&step).await {
+                passes.fail(format!(
+                    "can't apply what containers declare ({step:?}): {}",
+                    error.0
+                ));
+            }
         }
     }
 }

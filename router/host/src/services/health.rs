@@ -19,34 +19,27 @@ use schedule::{DueCheck, Schedule};
 
 /// Checks this host's backends for as long as the daemon lives.
 pub async fn watch(services: Services) {
-    let mut views = services.core.watch();
+    let mut passes = services.core.passes();
     let mut schedule = Schedule::default();
     let mut running: JoinSet<(DueCheck, Result<(), Failure>)> = JoinSet::new();
     loop {
-        let view = views.borrow_and_update().clone();
-        if let Some(view) = view {
-            schedule.update(Instant::now(), &view);
-            report(&services, &schedule, &view).await;
-        }
+        let recorded = async {
+            let (due, answer) = running.join_next().await?.ok()?;
+            schedule.record(Instant::now(), &due, answer);
+            Some(())
+        };
+        let Some(view) = passes.next_or(recorded).await else {
+            return;
+        };
+
+        schedule.update(Instant::now(), &view);
+        report(&services, &schedule, &view).await;
         for due in schedule.due_checks(Instant::now()) {
             running.spawn(perform(services.clone(), due));
         }
-
-        let next = schedule.deadline();
-        tokio::select! {
-            changed = views.changed() => if changed.is_err() { return },
-            Some(Ok((due, answer))) = running.join_next() => {
-                schedule.record(Instant::now(), &due, answer);
-            }
-            () = sleep_until(next) => {}
+        if let Some(next) = schedule.deadline() {
+            passes.repeat_at(next);
         }
-    }
-}
-
-async fn sleep_until(next: Option<Instant>) {
-    match next {
-        Some(next) => tokio::time::sleep_until(next.into()).await,
-        None => std::future::pending().await,
     }
 }
 

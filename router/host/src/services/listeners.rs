@@ -92,38 +92,35 @@ fn pauses(containers: usize) -> Backoff {
 
 impl Checker {
     async fn run(mut self) {
-        let mut views = self.services.core.watch();
-        let mut changes = self.services.containers.changes();
-        let mut refusals = self.services.kernel.refusing.subscribe();
+        let refusals = self.services.kernel.refusing.subscribe();
+        let changes = self.services.containers.changes();
+        let mut passes = self
+            .services
+            .core
+            .passes()
+            .also_on(changes)
+            .also_on(refusals.clone());
         // The containers of an earlier daemon have their servers already.
         let mut first_pause = Duration::ZERO;
         let mut watches = BTreeMap::new();
         let mut watched = None;
-        loop {
-            changes.borrow_and_update();
-            let refusing = refusals.borrow_and_update().clone();
-            let view = views.borrow_and_update().clone();
-            if let Some(view) = view {
-                // With thousands of services, this takes longer than the checks.
-                if watched != Some((view.revision, refusing.clone())) {
-                    watches = replicas::watches(&view, &refusing);
-                    watched = Some((view.revision, refusing));
-                }
-                self.check_due(&view, &watches, first_pause).await;
-                first_pause = FIRST_PAUSE;
 
-                let found = self.checks.iter().filter(|(_, c)| !c.ipv4_only.is_empty());
-                let found = found.map(|(id, check)| (*id, check.ipv4_only.clone()));
-                publish(&self.services.containers, found.collect());
+        while let Some(view) = passes.next().await {
+            let refusing = refusals.borrow().clone();
+            // With thousands of services, this takes longer than the checks.
+            if watched != Some((view.revision, refusing.clone())) {
+                watches = replicas::watches(&view, &refusing);
+                watched = Some((view.revision, refusing));
             }
+            self.check_due(&view, &watches, first_pause).await;
+            first_pause = FIRST_PAUSE;
 
-            let next = self.checks.values().map(|check| check.next).min();
-            let wake = next.unwrap_or_else(Instant::now);
-            tokio::select! {
-                changed = views.changed() => if changed.is_err() { return },
-                _ = refusals.changed() => {}
-                _ = changes.changed() => {}
-                () = tokio::time::sleep_until(wake.into()), if next.is_some() => {}
+            let found = self.checks.iter().filter(|(_, c)| !c.ipv4_only.is_empty());
+            let found = found.map(|(id, check)| (*id, check.ipv4_only.clone()));
+            publish(&self.services.containers, found.collect());
+
+            if let Some(next) = self.checks.values().map(|check| check.next).min() {
+                passes.repeat_at(next);
             }
         }
     }

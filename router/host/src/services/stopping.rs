@@ -21,45 +21,37 @@ pub async fn watch(services: Services) {
         core, containers, ..
     } = services;
     core.may_write().await;
-    let mut views = core.watch();
-    let mut changes = containers.stops.changes();
-    loop {
-        let view = views.borrow_and_update().clone();
+    let mut passes = core.passes().also_on(containers.stops.changes());
+    while let Some(view) = passes.next().await {
         let now = Instant::now();
         containers.stops.end(|id, _, until| {
-            let is_removed = view
-                .iter()
-                .any(|view| view.own_endpoints().all(|e| e.id != id));
+            let is_removed = view.own_endpoints().all(|e| e.id != id);
             is_removed
                 || match until {
                     Until::Time(end) => end <= now,
                     Until::EndOfProcess(pid) => !is_running(pid),
                 }
         });
-        changes.mark_unchanged();
         let marked = containers.stops.marked();
 
         // All requests are sent before the first answer, so that they share a write to the disk.
         let mut answers = Vec::new();
-        for endpoint in view.iter().flat_map(|view| view.own_endpoints()) {
+        for endpoint in view.own_endpoints() {
             let id = endpoint.id;
             let is_stopping = marked.contains(&endpoint.id);
             if is_stopping != endpoint.health().stopping.is_some() {
                 answers.push((id, core.ask(Command::SetStopping { id, is_stopping })));
             }
         }
-        let mut has_failed = false;
         for (id, answer) in answers {
             if let Err(error) = answer.await {
                 debug!(endpoint = %id, %error, "can't report whether it is stopping; trying again");
-                has_failed = true;
+                passes.retry();
             }
         }
 
-        tokio::select! {
-            changed = views.changed() => if changed.is_err() { return },
-            _ = changes.changed() => {}
-            () = tokio::time::sleep(POLL_INTERVAL), if has_failed || !marked.is_empty() => {}
+        if !marked.is_empty() {
+            passes.repeat_in(POLL_INTERVAL);
         }
     }
 }

@@ -20,8 +20,8 @@ use crate::system::process::is_running;
 
 /// Pause between two passes, so that a burst of changes causes only one more.
 const PASS_INTERVAL: Duration = Duration::from_millis(100);
-/// Interval for checking whether plans have ended or data was deleted, and for repeating failed writes.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval for checking whether plans have ended or data was deleted.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Driver {
     /// Passes the stored names and links on to the name servers.
@@ -33,50 +33,42 @@ impl Driver {
 
     /// Runs for as long as the daemon lives.
     pub(in crate::docker) async fn watch_projects(&self) {
-        let mut views = self.core.watch();
-        let mut changes = self.private.changes();
-        let mut logged = None;
-        let mut checks_volumes = false;
+        let mut passes = self.core.passes().also_on(self.private.changes());
         self.core.may_write().await;
 
         loop {
-            if let Ok(view) = self.core.current_view() {
-                self.remember_names(&view);
-            }
+            let mut checks_volumes = false;
+            let deleted = async {
+                self.state.deletions.notified().await;
+                checks_volumes = true;
+                Some(())
+            };
+            let Some(view) = passes.next_or(deleted).await else {
+                return;
+            };
+
+            self.remember_names(&view);
             if self.private.listing() == Listing::Complete {
                 self.update_sidecars(&self.private.summaries());
             }
 
             let was_moving = self.is_moving();
-            let failure = self
-                .announce(checks_volumes)
-                .await
-                .err()
-                .map(|error| error.0.text);
-            if let Some(error) = &failure
-                && logged != failure
-            {
-                warn!(
-                    error,
-                    "can't tell the other hosts about this host's Compose projects"
-                );
+            if let Err(error) = self.announce(checks_volumes).await {
+                passes.fail(format!(
+                    "can't tell the other hosts about this host's Compose projects: {}",
+                    error.0.text
+                ));
             }
-            logged = failure;
 
+            // Plans and claims that begin during the pause need their timers too.
             tokio::time::sleep(PASS_INTERVAL).await;
-            let needs_retry = logged.is_some()
-                || was_moving
+            let is_waiting = was_moving
                 || self.is_moving()
                 || self.state.projects().plans().len() > 0
                 || self.state.homes().ledger().has_timers()
                 || self.has_removed_services();
-            checks_volumes = false;
-            tokio::select! {
-                biased;
-                () = self.state.deletions.notified() => checks_volumes = true,
-                changed = views.changed() => if changed.is_err() { return },
-                () = changes.next() => {}
-                () = tokio::time::sleep(RETRY_INTERVAL), if needs_retry => {}
+            if is_waiting {
+                passes.repeat_in(POLL_INTERVAL);
             }
         }
     }

@@ -134,7 +134,7 @@ impl Driver {
                 .iter()
                 .any(|c| self.private.summary_of(&c.details.id).is_some())
             {
-                changes.next().await;
+                let _ = changes.changed().await;
             }
         };
         if timeout(EVENT_TIMEOUT, noticed).await.is_err() {

@@ -45,7 +45,7 @@ impl Driver {
         let mut changes = self.private.changes();
         let listed = async {
             while self.private.listing() != Listing::Complete {
-                changes.next().await;
+                let _ = changes.changed().await;
             }
         };
         let engine = match timeout(ENGINE_TIMEOUT, listed).await {
