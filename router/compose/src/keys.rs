@@ -14,7 +14,7 @@ const SYSCTLS_OPTION: &str = "com.docker.network.endpoint.sysctls";
 
 /// The keys of one kind of mapping. Any other key gets a note too, because Compose is newer than weft.
 struct Keys {
-    /// Docker or weft applies these, or `networks.rs`, `services.rs` or `elsewhere.rs` reports them.
+    /// Docker or weft applies these, or `networks.rs`, `services.rs` or the command reports them.
     handled: &'static str,
     /// Keys without effect, with what happens instead. A switch counts only if it is off.
     ignored: &'static [(&'static str, &'static str)],
