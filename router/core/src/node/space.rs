@@ -90,7 +90,7 @@ pub(super) struct Space {
     former_ring: Option<Ring>,
     /// `None` if all removals must be checked again.
     unfinished: Option<Unfinished>,
-    /// Nodes that this node has declared destroyed since its start.
+    /// Nodes that this node has removed, and declared destroyed since its start.
     declared_destroyed: BTreeSet<NodeId>,
     /// Earliest time for a new set of voters.
     next_set: Now,

@@ -633,7 +633,7 @@ impl Cluster {
             ..self.replica.own_vote(subject)
         };
         let _ = self.put(now, &Object::Vote(vote), Vec::new(), out);
-        self.space.note_destroyed(*subject);
+        self.space.note_destroyed(*subject, &self.replica);
         self.take_by_force(now, subject, out);
     }
 

@@ -124,8 +124,12 @@ impl Space {
         }
     }
 
-    pub(in crate::node) fn note_destroyed(&mut self, subject: NodeId) {
-        self.declared_destroyed.insert(subject);
+    pub(in crate::node) fn note_destroyed(&mut self, subject: NodeId, replica: &Replica) {
+        // Another remover may have records of the subject that are still on their way here.
+        let removal = replica.roster().revoked().get(&subject);
+        if removal.is_some_and(|removal| removal.by == replica.id()) {
+            self.declared_destroyed.insert(subject);
+        }
     }
 
     /// Returns the destroyed nodes that own addresses again, and of which records are missing. A
