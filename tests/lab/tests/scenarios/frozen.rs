@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 
-use weft_lab::{Container, Disk, Host, Lab, Out};
+use weft_lab::{Container, Disk, Host, Lab};
 
 use crate::disks::warning;
 
@@ -34,10 +34,6 @@ fn wait_until_all_succeed(lab: &Lab, client: &Container, service: &str) {
 fn wait_for_warning(lab: &Lab, host: &Host, place: &std::path::Path) {
     let text = format!("a write to {}", place.display());
     lab.wait(&text, 30, || host.weft(&["status"]).ok().contains(&text));
-}
-
-fn is_refused(out: Out) -> bool {
-    out.stderr.contains("refused")
 }
 
 #[test]
@@ -76,7 +72,7 @@ fn services_fail_over_while_state_and_log_are_frozen() {
 }
 
 #[test]
-fn a_backend_that_ends_on_a_frozen_disk_refuses_connections() {
+fn a_backend_that_ends_on_a_frozen_disk_fails_no_connections() {
     let lab = Lab::new("frozenend");
     let [h1, h2] = lab.two();
     let outsider = lab.client("outsider", h2.subnet());
@@ -93,15 +89,20 @@ fn a_backend_that_ends_on_a_frozen_disk_refuses_connections() {
     disk.freeze();
     ending.stop();
     for service in &services {
-        lab.wait("clients of the service are refused", 30, || {
-            is_refused(remote.ask("tcp", service))
-        });
-        wait_for_backend(&lab, &remote, service, "staying");
+        wait_until_all_succeed(&lab, &remote, service);
     }
     let published = format!("{}:8080", h2.v4());
-    lab.wait("clients of the published port are refused", 30, || {
-        is_refused(outsider.tool(&["ask", "tcp", &published]))
-    });
+    lab.wait(
+        "clients of the published port get the other backend",
+        30,
+        || {
+            (0..20).all(|_| {
+                outsider
+                    .tool(&["ask", "tcp", &published, "--wait", "1"])
+                    .is_ok()
+            })
+        },
+    );
     wait_until_all_succeed(&lab, &local, &services[0]);
     assert!(
         h2.weft(&["ps"]).ok().contains("ending"),
