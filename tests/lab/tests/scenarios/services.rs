@@ -458,7 +458,7 @@ fn rules_that_do_not_see_published_ports_are_told_of_with_one_that_does() {
         .split_once("allow only one network: ")
         .expect("a rule");
     let from = format!("{}/32", s.outside.v4());
-    let limit = limit.trim().replace("192.0.2.0/24", &from);
+    let limit = limit.lines().next().unwrap().replace("192.0.2.0/24", &from);
     host.paste(&limit).ok();
     let to = format!("{}:8080", host.v4());
     s.lab.wait("the port answers whom it should", 10, || {
