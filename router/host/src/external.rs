@@ -51,7 +51,7 @@ use crate::reconcile::thread::Kernel;
 /// Interval at which the addresses of devices are saved, and failures are retried.
 const DEVICE_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which changes that have failed are tried again.
-const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 pub struct Externals {
     core: Core,
@@ -339,7 +339,7 @@ impl Externals {
             self.detach_revoked(&view).await;
 
             if view.own_externals().next().is_some() {
-                passes.repeat_in(RESYNC_INTERVAL);
+                passes.repeat_in(RETRY_INTERVAL);
             }
         }
     }

@@ -18,8 +18,7 @@ use weft_model::{EndpointId, ErrorKind};
 
 use super::{Attacher, PODMAN_ID_PREFIX, engines, pods};
 use crate::containers::attachments::{Attachment, Namespace};
-use crate::core_thread::Clock;
-use crate::core_thread::Passes;
+use crate::core_thread::{Clock, Passes};
 use crate::engine;
 use crate::error::ApiError;
 use crate::warning::stack::StackWarning;
