@@ -45,7 +45,7 @@ pub enum Verb {
     Ps,
     Port,
     Release,
-    /// One of [`LOCAL_COMMANDS`].
+    /// One of `LOCAL_COMMANDS`.
     Local,
     /// Compose alone carries it out.
     Other,

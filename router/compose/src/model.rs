@@ -250,7 +250,7 @@ impl Model {
     }
 
     /// Removes optional dependencies on services of disabled profiles, as Compose does. A service
-    /// that the command names enables its profiles. Also sets [`Service::is_disabled`].
+    /// that the command names enables its profiles. Also sets `Service::is_disabled`.
     pub fn drop_disabled_dependencies(&mut self, enabled: &[String], named: &[String]) {
         let named = named.iter().filter_map(|name| self.services.get(name));
         let profiles: BTreeSet<&String> = named.flat_map(|service| &service.profiles).collect();
