@@ -90,6 +90,7 @@ fn a_backend_that_ends_on_a_frozen_disk_fails_no_connections() {
     ending.stop();
     for service in &services {
         wait_until_all_succeed(&lab, &remote, service);
+        wait_for_backend(&lab, &remote, service, "staying");
     }
     let published = format!("{}:8080", h2.v4());
     lab.wait(
