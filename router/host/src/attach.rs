@@ -27,6 +27,7 @@ use tracing::{info, warn};
 use weft_core::node::{Command, CommandError, Reply};
 use weft_core::store::Batch;
 use weft_kernel::{Host, KernelError, VethSpec, WeftNetns};
+use weft_life::{Attachment, Origin, State};
 use weft_model::control::PODMAN_ID_PREFIX;
 use weft_model::objects::{
     ALLOW_FROM_LABEL, AttachRequest, Attached, Detached, EXTERNAL_LABELS, Endpoint, EndpointKind,
@@ -37,8 +38,8 @@ use weft_model::view::View;
 use weft_model::{EndpointId, ErrorKind, Label, NetworkName, layout};
 
 use crate::containers::Containers;
-use crate::containers::attachments::{Attachment, Namespace, Origin, State};
 use crate::containers::names_inside::NamesInside;
+use crate::containers::namespaces;
 use crate::core_thread::Core;
 use crate::error::{ApiError, unexpected};
 use crate::publish::Publisher;
@@ -82,7 +83,8 @@ impl Attacher {
             .map_err(ApiError::internal)?;
 
         let view = self.core.current_view()?;
-        let details = labels::take_details(&view, &mut request, Namespace::of(&netns).as_ref())?;
+        let details =
+            labels::take_details(&view, &mut request, namespaces::identify(&netns).as_ref())?;
         let endpoint = self.allocate(&request).await?;
         self.store(
             self.containers
@@ -246,7 +248,7 @@ impl Attacher {
         // A stopped container has no interface to change. It gets the new address when it starts
         // again.
         moved.retain(|(attachment, _)| {
-            attachment.engine().is_none() || attachment.reopen().is_some()
+            attachment.engine().is_none() || namespaces::reopen(attachment).is_some()
         });
         if moved.is_empty() {
             return;
@@ -430,7 +432,7 @@ impl Attacher {
         let attached = self.describe(&request.ifname, endpoint)?;
         let wanted = attached.clone();
         let view = self.core.current_view()?;
-        let namespace = Namespace::of(&netns);
+        let namespace = namespaces::identify(&netns);
         let inside = netns.try_clone();
         let change = self.kernel.begin_interface_change();
         blocking(self.weft_netns.clone(), move |weft_netns| {

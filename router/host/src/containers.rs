@@ -1,8 +1,8 @@
 //! State of the containers and other namespaces that are attached on this host.
 
-pub mod attachments;
 mod locks;
 pub mod names_inside;
+pub(crate) mod namespaces;
 pub(crate) mod private_names;
 pub(crate) mod project_names;
 pub(crate) mod stops;
@@ -14,16 +14,18 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
+use weft_kernel::RoutedBy;
+use weft_life::{Attachment, Attachments};
 use weft_model::EndpointId;
 use weft_model::objects::{Attached, Endpoint, Which};
 
-use attachments::Attachments;
 use locks::{NamespaceLock, NamespaceLocks};
 use stops::Stops;
 
 use crate::core_thread::Core;
 use crate::error::ApiError;
 use crate::reconcile::namespaces::Namespaces;
+use crate::warning::DaemonWarning;
 
 /// Endpoints that Docker's network driver has created.
 pub trait DriverEndpoints: Send + Sync {
@@ -64,7 +66,11 @@ pub struct Containers {
 impl Namespaces for Containers {
     fn open_each(&self) -> Box<dyn Iterator<Item = OwnedFd>> {
         let attachments: Vec<_> = self.lock().all().cloned().collect();
-        Box::new(attachments.into_iter().filter_map(|a| a.open_target()))
+        Box::new(
+            attachments
+                .into_iter()
+                .filter_map(|a| namespaces::open_target(&a)),
+        )
     }
 }
 
@@ -124,7 +130,21 @@ impl Containers {
     /// Opens the namespace of an endpoint's container. Returns `None` if the container has ended.
     pub(crate) fn namespace_of(&self, id: EndpointId) -> Option<OwnedFd> {
         let attachment = self.lock().find(&Which::Id(id)).pop()?;
-        attachment.open_target()
+        namespaces::open_target(&attachment)
+    }
+
+    /// Returns what configures the routes in a namespace.
+    pub fn routed_by(&self, netns: &OwnedFd) -> RoutedBy {
+        let namespace = namespaces::identify(netns);
+        let attachments = self.lock();
+        let mut inside = attachments
+            .all()
+            .filter(|a| namespace.is_some() && a.namespace() == namespace.as_ref());
+        if inside.any(Attachment::is_of_docker) {
+            RoutedBy::Engine
+        } else {
+            RoutedBy::Weft
+        }
     }
 
     /// Returns the id that the container's engine has for it.
@@ -145,5 +165,35 @@ impl Containers {
     /// Locks the attachments. Must not be held while waiting.
     pub fn lock(&self) -> MutexGuard<'_, Attachments> {
         self.attachments.lock()
+    }
+}
+
+/// Warnings for attachments that can't be read.
+pub fn warnings(attachments: &Attachments) -> Vec<DaemonWarning> {
+    let unreadable = attachments.unreadable().iter();
+    unreadable
+        .map(|&endpoint| DaemonWarning::AttachmentUnreadable { endpoint })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_core::store::{Stored, Table};
+
+    use super::*;
+
+    #[test]
+    fn warning_says_how_to_remove_an_unreadable_attachment() {
+        let id = EndpointId([7; 8]);
+        let mut stored = Stored::default();
+        stored
+            .0
+            .insert(Table::Attachments.key(&[&id.0]), b"{}".to_vec());
+        let warnings = warnings(&Attachments::restore(&stored));
+        assert!(
+            warnings[0]
+                .to_string()
+                .contains(&format!("weft detach {id}"))
+        );
     }
 }

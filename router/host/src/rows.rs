@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use weft_carrier::{Counters, Dropped, PeerTraffic};
 use weft_kernel::CarrierTraffic;
+use weft_life::Attachments;
 use weft_model::carrier::{Carrier, VxlanView, Why};
 use weft_model::control::{FastPathCounters, PathRow, PeerRow};
 use weft_model::layout::{peer_mac, vxlan_mac};
@@ -17,7 +18,6 @@ use weft_model::underlay::{Offload, OffloadState, UnderlayAddr};
 use weft_model::view::{Admitted, PeerView, View, node_name};
 use weft_model::{Label, NodeId};
 
-use crate::containers::attachments::Attachments;
 use crate::core_thread::Clock;
 use crate::warning::ports_held;
 

@@ -35,7 +35,7 @@ const KUBE_PROXY_IPVS_DEVICE: &str = "kube-ipvs0";
 
 impl Daemon {
     pub(crate) async fn status(&self) -> Result<Status, ApiError> {
-        let mut others = self.containers.lock().warnings();
+        let mut others = weft_host::containers::warnings(&self.containers.lock());
         others.extend(self.disk.warnings());
         others.extend(self.metrics.present());
         others.extend(self.own_names.present());

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tracing::{debug, warn};
 use weft_core::node::{Command, Reply};
+use weft_life::{Attachment, Namespace};
 use weft_model::labels::{Labelled, Selected};
 use weft_model::objects::{
     AttachRequest, Details, Endpoint, EndpointLabels, Engine, FULL_NAMES_LABEL, Labels,
@@ -17,7 +18,6 @@ use weft_model::view::View;
 use weft_model::{EndpointId, ErrorKind};
 
 use super::{Attacher, PODMAN_ID_PREFIX, engines, pods};
-use crate::containers::attachments::{Attachment, Namespace};
 use crate::core_thread::{Clock, Passes};
 use crate::engine;
 use crate::error::ApiError;

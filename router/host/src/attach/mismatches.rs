@@ -2,11 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use weft_life::{Attachment, Attachments};
 use weft_model::EndpointId;
 use weft_model::objects::{Endpoint, Role};
 use weft_model::view::View;
-
-use crate::containers::attachments::{Attachment, Attachments};
 
 /// Endpoints of this host without an attachment, including those that are being attached.
 #[deny(clippy::wildcard_enum_match_arm)]

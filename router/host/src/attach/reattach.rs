@@ -4,12 +4,13 @@ use std::os::fd::OwnedFd;
 
 use tracing::{info, warn};
 use weft_kernel::WeftNetns;
+use weft_life::Attachment;
 use weft_model::EndpointId;
 use weft_model::objects::Which;
 use weft_model::view::View;
 
 use super::{Attacher, blocking, mismatches, veth_spec};
-use crate::containers::attachments::Attachment;
+use crate::containers::namespaces;
 
 impl Attacher {
     /// Attaches all containers whose namespaces still exist to a newly created network namespace of
@@ -57,7 +58,7 @@ impl Attacher {
     fn living(&self, view: &View, id: EndpointId) -> Option<(Attachment, OwnedFd)> {
         let attachment = self.containers.lock().find(&Which::Id(id)).pop()?;
         let endpoint = view.endpoints.iter().find(|endpoint| endpoint.id == id)?;
-        let netns = attachment.reopen()?;
+        let netns = namespaces::reopen(&attachment)?;
         (attachment.attached.ip == endpoint.ip).then_some((attachment, netns))
     }
 }

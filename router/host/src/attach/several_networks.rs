@@ -4,11 +4,12 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
 use tracing::warn;
+use weft_life::Attachment;
 use weft_model::objects::Which;
 use weft_model::{Backoff, EndpointId};
 
 use super::Attacher;
-use crate::containers::attachments::Attachment;
+use crate::containers::namespaces;
 
 /// Delays between checks of a new container. The checks end when the delay reaches the maximum.
 const CHECKS: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(10));
@@ -28,7 +29,7 @@ impl Attacher {
 
     /// Returns `None` once the container is detached.
     async fn adapt_container(&self, id: EndpointId) -> Option<()> {
-        let netns = self.find(&Which::Id(id)).pop()?.reopen()?;
+        let netns = namespaces::reopen(&self.find(&Which::Id(id)).pop()?)?;
         let _lock = self.containers.lock_netns(&netns).await.ok()?;
         let attachment = self.find(&Which::Id(id)).pop()?;
 
@@ -79,7 +80,7 @@ impl Attacher {
     /// Returns the namespace if it has another attachment.
     pub(super) fn others_in_netns(&self, id: &EndpointId) -> Option<OwnedFd> {
         let others = self.containers.lock().others_in_netns(id);
-        others.iter().find_map(Attachment::reopen)
+        others.iter().find_map(namespaces::reopen)
     }
 
     /// Updates the container's routes to the networks to which it is still attached.
@@ -88,7 +89,7 @@ impl Attacher {
             return;
         };
 
-        let by = self.containers.lock().routed_by(&netns);
+        let by = self.containers.routed_by(&netns);
         let applied = tokio::task::spawn_blocking(move || {
             let udp_ports = |ip| view.udp_ports_at(ip);
             weft_kernel::apply_container_routes(
@@ -110,7 +111,7 @@ impl Attacher {
     /// Updates the routes of all containers, because earlier releases configured some differently.
     pub async fn apply_all_container_routes(self) {
         let attachments: Vec<Attachment> = self.containers.lock().all().cloned().collect();
-        for netns in attachments.iter().filter_map(Attachment::reopen) {
+        for netns in attachments.iter().filter_map(namespaces::reopen) {
             self.apply_container_routes(netns).await;
         }
     }

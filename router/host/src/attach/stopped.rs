@@ -11,11 +11,12 @@ use std::collections::BTreeMap;
 use tracing::{info, warn};
 use weft_core::node::Command;
 use weft_kernel::WeftNetns;
+use weft_life::{Attachment, Attachments, Origin, State};
 use weft_model::objects::{AttachRequest, Endpoint, Engine, PUBLISH_LABEL, Target, Which};
 use weft_model::{EndpointId, Label};
 
 use super::{Attacher, blocking};
-use crate::containers::attachments::{Attachment, Attachments, Namespace, Origin, State};
+use crate::containers::namespaces;
 use crate::error::ApiError;
 
 impl Attacher {
@@ -164,7 +165,7 @@ impl Attacher {
 
         let view = self.core.current_view()?;
         let known = view.endpoints.iter().find(|endpoint| endpoint.id == id);
-        if has_interface && attachment.namespace() == Namespace::of(&netns).as_ref() {
+        if has_interface && attachment.namespace() == namespaces::identify(&netns).as_ref() {
             // The previous daemon may have ended after adding the interface, but before adding the
             // names.
             if known.is_none_or(Endpoint::is_blank) {

@@ -37,13 +37,14 @@ use weft_dns::{PendingQueries, Sockets, Upstreams, ViewSource};
 use weft_kernel::{
     DnsRedirect, ENGINE_RESOLVER, NetnsWorker, Queries, RedirectTarget, unredirected,
 };
+use weft_life::{Attachment, Attachments, Namespace};
 use weft_model::isolation::Direction;
 use weft_model::view::View;
 use weft_model::{EndpointId, Proto};
 
 use self::needed::Needed;
-use super::attachments::{Attachment, Attachments, Namespace};
 use super::private_names::PrivateNames;
+use crate::containers::namespaces;
 use crate::core_thread::Core;
 use crate::reconcile::thread::Kernel;
 use crate::system::in_netns::run_in_netns;
@@ -267,7 +268,7 @@ impl NamesInside {
     async fn begin_all(self: Arc<Self>, attachments: Vec<Attachment>) {
         for attachment in attachments {
             // Namespaces that are gone are cleaned up elsewhere.
-            if let Some(netns) = attachment.reopen() {
+            if let Some(netns) = namespaces::reopen(&attachment) {
                 self.begin_or_warn(&attachment.attached.id, &netns).await;
             }
         }

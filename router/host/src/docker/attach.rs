@@ -15,11 +15,12 @@ use std::time::{Duration, Instant};
 
 use tracing::{debug, info, warn};
 use weft_kernel::{ResolverAccess, complete_engine_veth};
+use weft_life::{Attachment, Origin, State};
 use weft_model::objects::{Endpoint, Target, Which};
 use weft_model::{Backoff, EndpointId};
 
 use crate::attach::Attacher;
-use crate::containers::attachments::{Attachment, Namespace, Origin, State};
+use crate::containers::namespaces;
 use crate::error::ApiError;
 
 /// Interval for checking whether the container's namespace exists. The kernel does not report new
@@ -227,7 +228,7 @@ impl Attacher {
         };
 
         attachment.attached.ifname = ifname;
-        attachment.state = State::inside(Namespace::of(netns));
+        attachment.state = State::inside(namespaces::identify(netns));
         let batch = attachments.insert(attachment);
         drop(attachments);
         self.store(batch);

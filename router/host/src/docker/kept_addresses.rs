@@ -13,13 +13,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
+use weft_life::Attachment;
 use weft_model::objects::Endpoint;
 use weft_model::{EndpointId, Label, NetworkName};
 
 use super::Driver;
 use super::messages::Options;
 use crate::containers::DriverEndpoints;
-use crate::containers::attachments::Attachment;
 
 /// Option with the name of the container for which an address is requested, from Docker 29 on.
 pub(super) const ENDPOINT_NAME: &str = "com.docker.network.endpoint.name";

@@ -9,12 +9,12 @@ use std::time::Duration;
 use ipnet::IpNet;
 use tokio::task::spawn_blocking;
 use weft_kernel::ResolverAccess;
+use weft_life::Attachment;
 use weft_model::objects::Engine;
 use weft_model::view::View;
 
 use super::routes::{Container, candidates};
 use crate::containers::Containers;
-use crate::containers::attachments::Attachment;
 use crate::core_thread::Core;
 use crate::warning::policy::PolicyWarning;
 use crate::warning::{DaemonWarning, Reported};

@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
 use tokio::task::spawn_blocking;
+use weft_life::Attachment;
 use weft_model::diagnostics::Question;
 use weft_model::objects::{Abilities, Endpoint};
 use weft_model::routing::{Routes, Routing};
@@ -13,7 +14,7 @@ use weft_model::view::View;
 use weft_model::{EndpointId, NodeId};
 
 use crate::containers::Containers;
-use crate::containers::attachments::Attachment;
+use crate::containers::namespaces;
 use crate::core_thread::Core;
 use crate::members::portion;
 use crate::system::probe::source_for;
@@ -45,7 +46,7 @@ pub(super) fn candidates(containers: &Containers) -> BTreeMap<u64, Container> {
 impl Container {
     /// Returns `None` if the container has ended.
     pub fn netns(&self) -> Option<OwnedFd> {
-        self.attachments.iter().find_map(Attachment::reopen)
+        self.attachments.iter().find_map(namespaces::reopen)
     }
 
     pub fn endpoints<'a>(&self, view: &'a View) -> Vec<&'a Endpoint> {

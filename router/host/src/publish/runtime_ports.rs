@@ -8,12 +8,12 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use socket2::Socket;
+use weft_life::Attachments;
 use weft_model::Proto;
 use weft_model::objects::{ContainerPorts, Endpoint, Published, Span};
 use weft_model::view::View;
 
 use super::sockets::bind;
-use crate::containers::attachments::Attachments;
 
 /// The program that monitors a container of podman and holds its ports.
 pub(super) const PODMAN_MONITOR: &str = "conmon";

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use tokio::task::{JoinSet, spawn_blocking};
 use weft_core::node::{Command, CommandError};
+use weft_life::Attachment;
 use weft_model::EndpointId;
 use weft_model::compose::EndingRequest;
 use weft_model::diagnostics::Question;
@@ -27,7 +28,6 @@ pub use self::open::EnteredConnections;
 use self::open::{Served, count_forwarded, count_udp_flows, udp_targets};
 use super::Services;
 use super::proxies::LateProxies;
-use crate::containers::attachments::Attachment;
 use crate::containers::stops::{StopCause, Until};
 use crate::error::ApiError;
 use crate::reconcile::thread::ApplyError;

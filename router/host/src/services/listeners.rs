@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 use tracing::{debug, warn};
 use weft_core::node::Command;
 use weft_kernel::NetnsWorker;
+use weft_life::{Attachment, Namespace};
 use weft_model::objects::{Endpoint, Listeners};
 use weft_model::view::View;
 use weft_model::{Backoff, EndpointId, Proto};
 
 use super::Services;
-use crate::containers::attachments::{Attachment, Namespace};
 use crate::containers::{Containers, Ipv4OnlyPorts};
 use crate::system::in_netns::run_in_netns;
 use crate::system::listeners::listening;

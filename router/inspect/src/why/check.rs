@@ -338,7 +338,7 @@ impl End {
             return stage.fine(&self.place, "the host reaches the cluster through weft0");
         };
 
-        let by = self.tracer.containers.lock().routed_by(netns);
+        let by = self.tracer.containers.routed_by(netns);
         let defects =
             weft_kernel::container_defects(netns.as_fd(), &self.view.plan, &self.view.networks, by);
         let defects: Vec<Defect> = match defects {

@@ -11,7 +11,6 @@ use tracing::warn;
 use weft_core::node::{JoinFailure, Named, Node, NodeConfig};
 use weft_core::token::Token;
 use weft_host::config::{UpConfig, kernel_hostname, machine_name};
-use weft_host::containers::attachments::Attachments;
 use weft_host::core_thread::{Clock, Core, Notice};
 use weft_host::docker::DockerState;
 use weft_host::lost;
@@ -20,6 +19,7 @@ use weft_host::reconcile::thread;
 use weft_host::store::disk::Disk;
 use weft_host::warning::{DaemonWarning, to_warning};
 use weft_kernel::Host;
+use weft_life::Attachments;
 use weft_model::NodeName;
 use weft_model::control::Warning;
 use weft_model::view::View;
@@ -102,7 +102,7 @@ impl Connected {
         let disk = Arc::new(disk);
         let attachments = Attachments::restore(&parts.stored);
         let docker = Arc::new(DockerState::restore(&parts.stored));
-        log_warnings(&attachments.warnings());
+        log_warnings(&weft_host::containers::warnings(&attachments));
 
         let node = Node::new(
             parts.identity,

@@ -1,9 +1,5 @@
 //! One attachment, and its stored form.
 
-use std::fs::File;
-use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt;
-
 use serde::{Deserialize, Serialize};
 use weft_model::objects::{Attached, Engine, Labels, Target, Which};
 
@@ -19,15 +15,15 @@ pub struct Attachment {
     pub attached: Attached,
     /// Namespace as given in the request.
     pub target: Target,
-    pub(crate) origin: Origin,
-    pub(crate) state: State,
+    pub origin: Origin,
+    pub state: State,
     /// The container has its own name servers, beside which weft's names must be resolved.
     pub own_name_servers: bool,
 }
 
 /// The program that has requested an attachment, and that ends it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub enum Origin {
     /// A command for a process or a namespace.
     Command,
     /// A container runtime, which detaches it by this key.
@@ -50,7 +46,7 @@ pub(crate) enum Origin {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum State {
+pub enum State {
     /// The interface was put into this namespace, which may have ended since.
     Inside(Namespace),
     /// Docker has not moved the interface into the container yet.
@@ -63,7 +59,7 @@ pub(crate) enum State {
 
 impl Origin {
     /// Reads the fields of a request or of a row.
-    pub(crate) fn of(key: Option<&str>, engine: Option<Engine>, labels: Labels) -> Self {
+    pub fn of(key: Option<&str>, engine: Option<Engine>, labels: Labels) -> Self {
         let Some(key) = key else {
             return Self::Command;
         };
@@ -82,7 +78,7 @@ impl Origin {
     }
 
     /// Returns the field `container_id` of a request or of a row.
-    pub(crate) fn key(&self) -> Option<String> {
+    pub fn key(&self) -> Option<String> {
         match self {
             Self::Command => None,
             Self::Runtime { key } | Self::Engine { container: key, .. } => Some(key.clone()),
@@ -93,7 +89,7 @@ impl Origin {
     }
 
     /// Returns the labels for the container's next start.
-    pub(crate) fn labels(&self) -> Labels {
+    pub fn labels(&self) -> Labels {
         match self {
             Self::Engine { labels, .. } | Self::DockerKept { labels, .. } => labels.clone(),
             _ => Labels::new(),
@@ -102,7 +98,7 @@ impl Origin {
 }
 
 impl State {
-    pub(crate) fn inside(namespace: Option<Namespace>) -> Self {
+    pub fn inside(namespace: Option<Namespace>) -> Self {
         namespace.map_or(Self::Unidentified, Self::Inside)
     }
 }
@@ -115,21 +111,8 @@ impl Attachment {
         }
     }
 
-    /// Opens the namespace that the target has now.
-    pub(crate) fn open_target(&self) -> Option<OwnedFd> {
-        let checked = self.namespace().map(Namespace::number);
-        weft_kernel::reopen_netns(&self.target, checked).ok()
-    }
-
-    /// Opens the namespace, if it still exists.
-    pub(crate) fn reopen(&self) -> Option<OwnedFd> {
-        let netns = self.open_target()?;
-        let is_same = *self.namespace()? == Namespace::of(&netns)?;
-        is_same.then_some(netns)
-    }
-
     /// The container's process, if it was attached by process id.
-    pub(crate) fn pid(&self) -> Option<u32> {
+    pub fn pid(&self) -> Option<u32> {
         match self.target {
             Target::Pid(pid) => Some(pid),
             Target::Netns(_) => None,
@@ -137,7 +120,7 @@ impl Attachment {
     }
 
     /// The engine's id for the container. Runtimes may add a prefix to it.
-    pub(crate) fn engine_id(&self) -> Option<String> {
+    pub fn engine_id(&self) -> Option<String> {
         let id = match &self.origin {
             Origin::Command => return None,
             Origin::DockerEndpoint { owner, .. } => return owner.clone(),
@@ -150,7 +133,7 @@ impl Attachment {
     }
 
     /// Docker's id of the endpoint.
-    pub(crate) fn docker_endpoint(&self) -> Option<&str> {
+    pub fn docker_endpoint(&self) -> Option<&str> {
         match &self.origin {
             Origin::DockerEndpoint { id, .. } => Some(id),
             _ => None,
@@ -158,7 +141,7 @@ impl Attachment {
     }
 
     /// Id of Docker's container that had this address in an earlier run.
-    pub(crate) fn kept_for(&self) -> Option<&str> {
+    pub fn kept_for(&self) -> Option<&str> {
         match &self.origin {
             Origin::DockerKept { container, .. } => Some(container),
             _ => None,
@@ -166,7 +149,7 @@ impl Attachment {
     }
 
     /// Id of the engine's container that `weft attach` was run for.
-    pub(super) fn attached_container(&self) -> Option<&str> {
+    pub(crate) fn attached_container(&self) -> Option<&str> {
         match &self.origin {
             Origin::Engine { container, .. } => Some(container),
             _ => None,
@@ -174,7 +157,7 @@ impl Attachment {
     }
 
     /// Whether Docker's engine requested the attachment.
-    pub(crate) fn is_of_docker(&self) -> bool {
+    pub fn is_of_docker(&self) -> bool {
         matches!(
             self.origin,
             Origin::DockerEndpoint { .. } | Origin::DockerKept { .. }
@@ -182,7 +165,7 @@ impl Attachment {
     }
 
     /// The engine that may start the container again.
-    pub(crate) fn engine(&self) -> Option<Engine> {
+    pub fn engine(&self) -> Option<Engine> {
         match self.origin {
             Origin::Engine { engine, .. } => Some(engine),
             Origin::DockerKept { .. } => Some(Engine::Docker),
@@ -190,7 +173,7 @@ impl Attachment {
         }
     }
 
-    pub(super) fn matches(&self, which: &Which) -> bool {
+    pub(crate) fn matches(&self, which: &Which) -> bool {
         match which {
             Which::Id(id) => self.attached.id == *id,
             Which::Target(target, ifname) => {
@@ -218,18 +201,13 @@ pub struct Namespace {
 }
 
 impl Namespace {
+    pub fn new(boot: String, inode: u64) -> Self {
+        Self { boot, inode }
+    }
+
     /// Inode number of the namespace.
     pub fn number(&self) -> u64 {
         self.inode
-    }
-
-    /// Returns `None` if the namespace can't be identified.
-    pub fn of(netns: &OwnedFd) -> Option<Self> {
-        let file = File::from(netns.try_clone().ok()?);
-        Some(Self {
-            boot: weft_kernel::boot_id()?,
-            inode: file.metadata().ok()?.ino(),
-        })
     }
 }
 

@@ -1,20 +1,14 @@
 //! This host's attachments. They are stored on disk, so that interfaces and namespaces are found
 //! again after a restart.
 
-mod attachment;
-
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use weft_core::store::{Batch, Stored, Table};
-use weft_kernel::RoutedBy;
 use weft_model::EndpointId;
 use weft_model::objects::{Details, Engine, Which};
 
-use crate::warning::DaemonWarning;
-pub use attachment::{Attachment, Namespace};
-pub(crate) use attachment::{Origin, State};
+use crate::attachment::{Attachment, Origin};
 
 /// All attachments by endpoint.
 #[derive(Debug, Default)]
@@ -64,7 +58,7 @@ impl Attachments {
     }
 
     /// Replaces a container's details. The returned batch stores them.
-    pub(crate) fn set_details(&mut self, id: EndpointId, details: Arc<Details>) -> Batch {
+    pub fn set_details(&mut self, id: EndpointId, details: Arc<Details>) -> Batch {
         let row = serde_json::to_vec(&*details).expect("plain data always encodes");
         self.details.insert(id, details);
         Batch(vec![(Table::Details.key(&[&id.0]), Some(row))])
@@ -88,12 +82,8 @@ impl Attachments {
         batch
     }
 
-    /// Warnings for attachments that can't be read.
-    pub fn warnings(&self) -> Vec<DaemonWarning> {
-        self.unreadable
-            .iter()
-            .map(|&endpoint| DaemonWarning::AttachmentUnreadable { endpoint })
-            .collect()
+    pub fn unreadable(&self) -> &BTreeSet<EndpointId> {
+        &self.unreadable
     }
 
     /// Ids of all attachments, including unreadable ones.
@@ -138,21 +128,8 @@ impl Attachments {
             .collect()
     }
 
-    /// Returns what configures the routes in a namespace.
-    pub fn routed_by(&self, netns: &OwnedFd) -> RoutedBy {
-        let namespace = Namespace::of(netns);
-        let mut inside = self
-            .all()
-            .filter(|a| namespace.is_some() && a.namespace() == namespace.as_ref());
-        if inside.any(Attachment::is_of_docker) {
-            RoutedBy::Engine
-        } else {
-            RoutedBy::Weft
-        }
-    }
-
     /// Other attachments in the same namespace.
-    pub(crate) fn others_in_netns(&self, id: &EndpointId) -> Vec<Attachment> {
+    pub fn others_in_netns(&self, id: &EndpointId) -> Vec<Attachment> {
         let namespace = self.known.get(id).and_then(Attachment::namespace);
         let others = self.known.iter().filter(|(other, _)| *other != id);
         let others_in_netns =
@@ -163,19 +140,19 @@ impl Attachments {
     }
 
     /// Whether an engine may start the container again.
-    pub(crate) fn is_started_again(&self, id: &EndpointId) -> bool {
+    pub fn is_started_again(&self, id: &EndpointId) -> bool {
         self.known.get(id).is_some_and(|a| a.engine().is_some())
     }
 
     /// Whether a plugin of a container runtime requested the attachment.
-    pub(crate) fn is_of_plugin(&self, id: &EndpointId) -> bool {
+    pub fn is_of_plugin(&self, id: &EndpointId) -> bool {
         // Plugins prefix the container's id with the name of their network.
         let origin = self.known.get(id).map(|a| &a.origin);
         matches!(origin, Some(Origin::Runtime { key }) if key.contains('/'))
     }
 
     /// Attachments that `weft attach` has made for a container of this engine.
-    pub(crate) fn started_by(&self, engine: Engine, container: &str) -> Vec<Attachment> {
+    pub fn started_by(&self, engine: Engine, container: &str) -> Vec<Attachment> {
         self.of_engine(engine)
             .filter(|a| a.attached_container() == Some(container))
             .cloned()
@@ -183,7 +160,7 @@ impl Attachments {
     }
 
     /// Addresses that Docker's network driver keeps for a container.
-    pub(crate) fn kept_for(&self, container: &str) -> Vec<Attachment> {
+    pub fn kept_for(&self, container: &str) -> Vec<Attachment> {
         self.all()
             .filter(|a| a.kept_for() == Some(container))
             .cloned()
@@ -191,7 +168,7 @@ impl Attachments {
     }
 
     /// Ids of the containers that this engine may start again.
-    pub(crate) fn containers_of(&self, engine: Engine) -> BTreeSet<String> {
+    pub fn containers_of(&self, engine: Engine) -> BTreeSet<String> {
         self.of_engine(engine)
             .filter_map(|a| a.attached_container().map(str::to_owned))
             .collect()
@@ -237,12 +214,7 @@ mod tests {
         let mut attachments = Attachments::restore(&stored);
         assert_eq!(attachments.ids().collect::<Vec<_>>(), [ID]);
         assert_eq!(attachments.which(&Which::Id(ID)), [ID]);
-        let warnings = attachments.warnings();
-        assert!(
-            warnings[0]
-                .to_string()
-                .contains(&format!("weft detach {ID}"))
-        );
+        assert_eq!(*attachments.unreadable(), [ID].into());
         assert_eq!(attachments.remove(&ID), Batch(vec![(key, None)]));
         assert_eq!(attachments.ids().count(), 0);
     }
