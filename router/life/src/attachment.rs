@@ -1,6 +1,7 @@
 //! One attachment, and its stored form.
 
 use serde::{Deserialize, Serialize};
+use weft_model::EndpointId;
 use weft_model::objects::{Attached, Engine, Labels, Target, Which};
 
 /// Prefix of the keys of Docker's network driver.
@@ -174,20 +175,33 @@ impl Attachment {
     }
 
     pub(crate) fn matches(&self, which: &Which) -> bool {
-        match which {
-            Which::Id(id) => self.attached.id == *id,
-            Which::Target(target, ifname) => {
-                self.target == *target && self.attached.ifname == *ifname
-            }
-            Which::Container(id, ifname) => {
-                self.attached.ifname == *ifname && self.origin.key().as_ref() == Some(id)
-            }
-            Which::AllContainersBut(scope, valid) => self.origin.key().is_some_and(|id| {
-                id.starts_with(scope.as_str())
-                    && !valid
-                        .iter()
-                        .any(|(known, ifname)| *known == id && *ifname == self.attached.ifname)
-            }),
+        let Attached { id, ifname, .. } = &self.attached;
+        is_selected(
+            which,
+            Some(*id),
+            &self.target,
+            ifname,
+            self.origin.key().as_deref(),
+        )
+    }
+}
+
+/// Whether `which` means an attachment. One that is being created may have no id yet.
+pub(crate) fn is_selected(
+    which: &Which,
+    id: Option<EndpointId>,
+    target: &Target,
+    ifname: &str,
+    key: Option<&str>,
+) -> bool {
+    let is_called = |other: &str, name: &str| key == Some(other) && ifname == name;
+    match which {
+        Which::Id(wanted) => id == Some(*wanted),
+        Which::Target(wanted, name) => target == wanted && ifname == name,
+        Which::Container(wanted, name) => is_called(wanted, name),
+        Which::AllContainersBut(scope, valid) => {
+            key.is_some_and(|key| key.starts_with(scope.as_str()))
+                && !valid.iter().any(|(known, name)| is_called(known, name))
         }
     }
 }

@@ -10,15 +10,17 @@ use weft_model::objects::{Details, Engine, Which};
 
 use crate::attachment::{Attachment, Origin};
 
-/// All attachments by endpoint.
-#[derive(Debug, Default)]
+/// All attachments by endpoint. Clones share the rows.
+#[derive(Clone, Debug, Default)]
 pub struct Attachments {
-    known: BTreeMap<EndpointId, Attachment>,
+    known: BTreeMap<EndpointId, Arc<Attachment>>,
     /// Attachments whose stored data can't be read. They keep their address and interface until
     /// they are detached or their namespace is gone.
     unreadable: BTreeSet<EndpointId>,
     /// Stored before the attachment, and removed with it.
     details: BTreeMap<EndpointId, Arc<Details>>,
+    /// The containers of Docker's endpoints, once they are inspected. Not stored.
+    containers: BTreeMap<EndpointId, Arc<str>>,
 }
 
 impl Attachments {
@@ -29,7 +31,7 @@ impl Attachments {
             match (serde_json::from_slice::<Attachment>(value), key.try_into()) {
                 (Ok(attachment), _) => {
                     let id = attachment.attached.id;
-                    attachments.known.insert(id, attachment);
+                    attachments.known.insert(id, Arc::new(attachment));
                 }
                 (Err(_), Ok(id)) => drop(attachments.unreadable.insert(EndpointId(id))),
                 // The key is no endpoint id, so there is nothing to keep.
@@ -49,7 +51,24 @@ impl Attachments {
     }
 
     pub fn get(&self, id: &EndpointId) -> Option<&Attachment> {
-        self.known.get(id)
+        self.known.get(id).map(Arc::as_ref)
+    }
+
+    /// Whether the endpoint has a row, even an unreadable one.
+    pub(crate) fn contains(&self, id: &EndpointId) -> bool {
+        self.known.contains_key(id) || self.unreadable.contains(id)
+    }
+
+    /// Returns Docker's id of the endpoint's container, if Docker's driver attached it.
+    pub fn container(&self, id: &EndpointId) -> Option<&str> {
+        self.containers.get(id).map(Arc::as_ref)
+    }
+
+    pub(crate) fn set_container(&mut self, id: EndpointId, container: Option<&str>) {
+        match container {
+            Some(container) => self.containers.insert(id, container.into()),
+            None => self.containers.remove(&id),
+        };
     }
 
     /// Returns `None` until the container is attached.
@@ -103,7 +122,7 @@ impl Attachments {
     pub fn insert(&mut self, attachment: Attachment) -> Batch {
         let id = attachment.attached.id;
         let row = serde_json::to_vec(&attachment).expect("plain data always encodes");
-        self.known.insert(id, attachment);
+        self.known.insert(id, Arc::new(attachment));
         Batch(vec![(Table::Attachments.key(&[&id.0]), Some(row))])
     }
 
@@ -111,6 +130,7 @@ impl Attachments {
     pub fn remove(&mut self, id: &EndpointId) -> Batch {
         self.known.remove(id);
         self.unreadable.remove(id);
+        self.containers.remove(id);
         let details = self.details.remove(id).map(|_| Table::Details);
         let tables = [Table::Attachments].into_iter().chain(details);
         Batch(tables.map(|table| (table.key(&[&id.0]), None)).collect())
@@ -121,8 +141,7 @@ impl Attachments {
         if let Which::Id(id) = which {
             return self.get(id).cloned().into_iter().collect();
         }
-        self.known
-            .values()
+        self.all()
             .filter(|attachment| attachment.matches(which))
             .cloned()
             .collect()
@@ -130,12 +149,12 @@ impl Attachments {
 
     /// Other attachments in the same namespace.
     pub fn others_in_netns(&self, id: &EndpointId) -> Vec<Attachment> {
-        let namespace = self.known.get(id).and_then(Attachment::namespace);
+        let namespace = self.get(id).and_then(Attachment::namespace);
         let others = self.known.iter().filter(|(other, _)| *other != id);
         let others_in_netns =
             others.filter(|(_, a)| namespace.is_some() && a.namespace() == namespace);
         others_in_netns
-            .map(|(_, attachment)| attachment.clone())
+            .map(|(_, attachment)| Attachment::clone(attachment))
             .collect()
     }
 
@@ -185,7 +204,7 @@ impl Attachments {
     }
 
     pub fn all(&self) -> impl Iterator<Item = &Attachment> {
-        self.known.values()
+        self.known.values().map(Arc::as_ref)
     }
 }
 
