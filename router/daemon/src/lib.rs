@@ -50,6 +50,7 @@ struct Daemon {
     packets: Packets,
     disk: Arc<Disk>,
     containers: Arc<Containers>,
+    container_owner: Arc<weft_host::attach::Owner>,
     multicast: Arc<Multicast>,
     docker: Arc<DockerState>,
     docker_api: Arc<weft_host::docker_api::DockerApi>,

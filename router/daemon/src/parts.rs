@@ -15,6 +15,7 @@ use crate::Daemon;
 impl Daemon {
     pub(crate) fn attacher(&self) -> Attacher {
         Attacher {
+            owner: self.container_owner.clone(),
             core: self.core.clone(),
             kernel: self.kernel.clone(),
             weft_netns: self.weft_netns.clone(),

@@ -15,10 +15,8 @@
 //! | `hosts_file.rs` | corrects `/etc/hosts` in containers of Docker 28 |
 //! | `replicas.rs` | keeps clients away from containers that start or stop |
 //! | `away.rs` | answers the engine while no daemon runs |
-//! | `state.rs`, `stored.rs` | networks, endpoints and projects of the engine |
-//! | `attach.rs` | creates and removes the containers' interfaces |
+//! | `state.rs`, `stored.rs` | networks, replicas and projects of the engine |
 
-pub mod attach;
 mod away;
 pub mod containers;
 mod default_address;

@@ -1,11 +1,11 @@
 //! Errors of requests.
 
-use std::fmt::Display;
+use std::fmt::{Debug, Display};
 
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use weft_core::node::{CommandError, Reply};
+use weft_core::node::CommandError;
 use weft_model::ErrorKind;
 use weft_model::control::ErrorBody;
 
@@ -66,11 +66,8 @@ impl IntoResponse for ApiError {
     }
 }
 
-pub fn unexpected(reply: &Reply) -> ApiError {
-    ApiError::new(
-        ErrorKind::Internal,
-        format!("unexpected reply of the core: {reply:?}"),
-    )
+pub fn unexpected(reply: &impl Debug) -> ApiError {
+    ApiError::new(ErrorKind::Internal, format!("unexpected reply: {reply:?}"))
 }
 
 /// Formats an error with its causes on a single line.

@@ -150,7 +150,7 @@ impl Externals {
 
         let endpoint = attacher.allocate_external(wanted, ip).await?;
         if let Err(error) = self.activate(attacher, &endpoint).await {
-            attacher.release(endpoint.id).await;
+            attacher.release_external(endpoint.id).await;
             return Err(error);
         }
 

@@ -143,7 +143,7 @@ impl Multicast {
 
     /// This host's attached containers in networks with multicast.
     fn wanted<'a>(&self, view: &'a View) -> BTreeMap<EndpointId, &'a Endpoint> {
-        let attached: BTreeSet<EndpointId> = self.containers.lock().ids().collect();
+        let attached: BTreeSet<EndpointId> = self.containers.attachments().ids().collect();
         view.own_endpoints()
             .filter(|e| e.is_workload() && attached.contains(&e.id))
             .filter(|e| {

@@ -84,7 +84,7 @@ impl Publisher {
             // Under the lock, an older view can't overwrite the results of a newer one.
             let mut server = self.server.lock().await;
             let view = self.core.current_view()?;
-            let runtime = RuntimePorts::of(&view, &self.containers.lock());
+            let runtime = RuntimePorts::of(&view, &self.containers.attachments());
             if let Some(records) = server.update(&view, &runtime).await {
                 let publishing = server.publishing();
                 if self.kernel.read(|inputs| inputs.publishing != *publishing) {

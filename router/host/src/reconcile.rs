@@ -11,7 +11,7 @@ pub mod history;
 pub mod host_facts;
 pub mod host_record;
 mod isolation;
-mod jobs;
+pub(crate) mod jobs;
 pub(crate) mod lookups;
 pub mod namespaces;
 pub mod pace;

@@ -136,7 +136,7 @@ impl Flows {
     /// Returns the network namespaces of this host's containers by their inode numbers.
     pub(crate) fn container_namespaces(&self) -> BTreeMap<u64, OwnedFd> {
         let targets: Vec<_> = {
-            let attachments = self.containers.lock();
+            let attachments = self.containers.attachments();
             attachments.all().map(|a| a.target.clone()).collect()
         };
 

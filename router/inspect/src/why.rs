@@ -196,7 +196,12 @@ impl Tracer {
         let Sender::Endpoint(from) = sender else {
             return None;
         };
-        let netns = self.containers.lock().get(&from.id)?.namespace()?.number();
+        let netns = self
+            .containers
+            .attachments()
+            .get(&from.id)?
+            .namespace()?
+            .number();
         self.names_inside.private.project_of(netns)
     }
 

@@ -77,7 +77,7 @@ impl Attachments {
     }
 
     /// Replaces a container's details. The returned batch stores them.
-    pub fn set_details(&mut self, id: EndpointId, details: Arc<Details>) -> Batch {
+    pub(crate) fn set_details(&mut self, id: EndpointId, details: Arc<Details>) -> Batch {
         let row = serde_json::to_vec(&*details).expect("plain data always encodes");
         self.details.insert(id, details);
         Batch(vec![(Table::Details.key(&[&id.0]), Some(row))])
@@ -85,7 +85,7 @@ impl Attachments {
 
     /// Removes details without an attachment, which a crash or an older weft has left. Nothing may
     /// be attaching.
-    pub fn remove_unused_details(&mut self) -> Batch {
+    pub(crate) fn remove_unused_details(&mut self) -> Batch {
         let attached: BTreeSet<EndpointId> = self.ids().collect();
         let unused: Vec<EndpointId> = self
             .details
@@ -111,7 +111,7 @@ impl Attachments {
     }
 
     /// Ids of the matching attachments.
-    pub fn which(&self, which: &Which) -> Vec<EndpointId> {
+    pub(crate) fn which(&self, which: &Which) -> Vec<EndpointId> {
         match which {
             Which::Id(id) => self.ids().filter(|known| known == id).collect(),
             _ => self.find(which).iter().map(|a| a.attached.id).collect(),
@@ -119,7 +119,7 @@ impl Attachments {
     }
 
     /// Adds an attachment. The returned batch stores it.
-    pub fn insert(&mut self, attachment: Attachment) -> Batch {
+    pub(crate) fn insert(&mut self, attachment: Attachment) -> Batch {
         let id = attachment.attached.id;
         let row = serde_json::to_vec(&attachment).expect("plain data always encodes");
         self.known.insert(id, Arc::new(attachment));
@@ -127,7 +127,7 @@ impl Attachments {
     }
 
     /// Removes an attachment. The returned batch deletes it from disk.
-    pub fn remove(&mut self, id: &EndpointId) -> Batch {
+    pub(crate) fn remove(&mut self, id: &EndpointId) -> Batch {
         self.known.remove(id);
         self.unreadable.remove(id);
         self.containers.remove(id);

@@ -35,7 +35,7 @@ const KUBE_PROXY_IPVS_DEVICE: &str = "kube-ipvs0";
 
 impl Daemon {
     pub(crate) async fn status(&self) -> Result<Status, ApiError> {
-        let mut others = weft_host::containers::warnings(&self.containers.lock());
+        let mut others = weft_host::containers::warnings(&self.containers.attachments());
         others.extend(self.disk.warnings());
         others.extend(self.metrics.present());
         others.extend(self.own_names.present());
@@ -143,7 +143,7 @@ impl Daemon {
     pub(crate) async fn endpoints(&self) -> Result<Vec<EndpointRow>, ApiError> {
         let view = self.core.current_view()?;
         let mut rows = rows::endpoints(&view, &self.event_log.down_hosts(&view));
-        rows::add_own_labels(&mut rows, &self.containers.lock());
+        rows::add_own_labels(&mut rows, &self.containers.attachments());
         self.externals.add_device_states(&view, &mut rows).await;
         Ok(rows)
     }

@@ -159,6 +159,7 @@ pub(super) async fn serve(
 
     let exit = main_loop(&daemon, signals, &mut notices, &control, &mut name_server).await;
 
+    daemon.attacher().close();
     daemon.docker_api.close().await;
     let lan_marker = daemon.externals.close();
     drop(watch);
@@ -305,10 +306,10 @@ fn spawn_change_watchers(
     ));
     tasks.spawn(daemon.publisher().yield_taken_ports());
 
-    let veth_gone: [Arc<Notify>; 2] = Default::default();
-    tasks.spawn(daemon.attacher().refuse_ended(veth_gone[0].clone()));
-    tasks.spawn(drop_vanished(daemon.clone(), veth_gone[1].clone()));
-    watch_kernel(daemon, has_vxlan, host_changed, veth_gone)
+    let watch = watch_kernel(daemon, has_vxlan, host_changed);
+    tasks.spawn(daemon.attacher().refuse_ended());
+    tasks.spawn(daemon.attacher().watch());
+    watch
 }
 
 async fn main_loop(
@@ -431,8 +432,7 @@ async fn stop_for_successor(
 ) -> (Option<Arc<Carrier>>, PortServer) {
     tasks.shutdown().await;
 
-    // Callers that wait for this lock will get an error that the daemon is stopping.
-    let quiet = tokio::time::timeout(QUIET_TIMEOUT, daemon.containers.pause()).await;
+    let _ = tokio::time::timeout(QUIET_TIMEOUT, daemon.attacher().settle()).await;
     let ports = std::mem::take(&mut *daemon.ports.lock().await);
 
     // The successor takes over the socket's file.
@@ -440,7 +440,6 @@ async fn stop_for_successor(
     underway.end().await;
     daemon.event_log.flush();
     daemon.disk.close();
-    drop(quiet);
     (daemon.packets.take(), ports)
 }
 
@@ -551,20 +550,12 @@ async fn label_host(daemon: Arc<Daemon>, config: UpConfig) {
 
 /// Applies each change of the view to ports and kernel.
 async fn watch_view(daemon: Arc<Daemon>) {
-    let attacher = daemon.attacher();
     let publisher = daemon.publisher();
     let mut passes = daemon.core.passes();
     let mut published: Option<Arc<View>> = None;
     let mut kernel_passes = ViewPasses::start(daemon.kernel.clone());
 
     while let Some(view) = passes.next().await {
-        attacher.update_addresses(&view).await;
-        if !attacher.orphans(&view).is_empty() {
-            // In a task of its own, because it waits until nothing is being attached.
-            let attacher = attacher.clone();
-            tokio::spawn(async move { attacher.drop_orphans().await });
-        }
-
         let is_published = published
             .as_ref()
             .is_some_and(|before| view.has_same_services(before));
@@ -644,23 +635,19 @@ async fn watch_host(
 /// Subscribes to changes of the kernel's state. Without it, changes are found only by regular
 /// passes. `has_vxlan`: this host receives VXLAN, which is closed at once if its filter disappears.
 /// `host_changed`: notified to check the host's addresses now.
-fn watch_kernel(
-    daemon: &Daemon,
-    has_vxlan: bool,
-    host_changed: Arc<Notify>,
-    veth_gone: [Arc<Notify>; 2],
-) -> Option<Watch> {
+fn watch_kernel(daemon: &Daemon, has_vxlan: bool, host_changed: Arc<Notify>) -> Option<Watch> {
     let weft_netns = daemon.weft_netns.clone();
     let host = daemon.host.clone();
     let core = daemon.core.clone();
     let carrier = daemon.packets.carrier();
     let kernel = daemon.kernel.clone();
+    let container_owner = daemon.container_owner.clone();
 
     let watch = weft_kernel::watch(&daemon.host, &daemon.weft_netns, move |event| {
         match event {
             KernelEvent::EspPort(peer, from) => return core.tell(Message::EspPort(peer, from)),
             KernelEvent::HostAddresses => return host_changed.notify_one(),
-            KernelEvent::VethGone(_) => veth_gone.iter().for_each(|task| task.notify_one()),
+            KernelEvent::VethGone(_) => container_owner.on_interface_gone(),
             KernelEvent::Host => {
                 if let Some(carrier) = &carrier {
                     carrier.update_routes();
@@ -679,14 +666,5 @@ fn watch_kernel(
                 every few seconds");
             None
         }
-    }
-}
-
-/// Detaches the containers whose interfaces are gone.
-async fn drop_vanished(daemon: Arc<Daemon>, veth_gone: Arc<Notify>) {
-    loop {
-        veth_gone.notified().await;
-        daemon.attacher().drop_vanished().await;
-        daemon.kernel.trigger();
     }
 }

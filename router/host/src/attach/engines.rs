@@ -1,13 +1,15 @@
 //! Follows the events of container engines while any of their containers is attached.
 
 use std::process::{Output, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tokio::sync::watch;
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
+use weft_life::{Attachments, Request};
 use weft_model::Backoff;
 use weft_model::objects::Engine;
 
@@ -28,7 +30,7 @@ pub async fn watch(attacher: Attacher, engine: Engine) {
     let mut changes = attacher.containers.changes();
     let mut pause = RECONNECT.first;
     loop {
-        while !attacher.containers.lock().needs_events(engine) {
+        while !attacher.containers.attachments().needs_events(engine) {
             if changes.changed().await.is_err() {
                 return;
             }
@@ -63,7 +65,7 @@ pub async fn watch(attacher: Attacher, engine: Engine) {
 async fn listen(
     attacher: &Attacher,
     engine: Engine,
-    changes: &mut watch::Receiver<()>,
+    changes: &mut watch::Receiver<Arc<Attachments>>,
 ) -> Result<()> {
     if engine == Engine::Docker && presence::is_stopped().await {
         bail!("it is stopped, and a query would start it");
@@ -77,11 +79,11 @@ async fn listen(
         tokio::select! {
             event = events.next() => match event? {
                 Some(Event::Started(id)) => inspect_container(attacher, engine, &id).await,
-                Some(Event::Removed(id)) => attacher.removed(engine, &id).await,
+                Some(Event::Removed(id)) => detach_removed(attacher, engine, &id).await,
                 None => return Ok(()),
             },
             changed = changes.changed() => {
-                if changed.is_err() || !attacher.containers.lock().needs_events(engine) {
+                if changed.is_err() || !attacher.containers.attachments().needs_events(engine) {
                     return Ok(());
                 }
             }
@@ -127,20 +129,39 @@ impl Events {
 
 async fn inspect_all(attacher: &Attacher, engine: Engine) -> Result<()> {
     let known = engine::listed(&output(engine::list(engine)).await?)?;
-    let attached = attacher.containers.lock().containers_of(engine);
+    let attached = attacher.containers.attachments().containers_of(engine);
     for id in attached {
         if known.contains(&id) {
             inspect_container(attacher, engine, &id).await
         } else {
-            attacher.removed(engine, &id).await
+            detach_removed(attacher, engine, &id).await
         }
     }
     Ok(())
 }
 
+async fn detach_removed(attacher: &Attacher, engine: Engine, container: &str) {
+    for attachment in attacher
+        .containers
+        .attachments()
+        .started_by(engine, container)
+    {
+        let id = attachment.attached.id;
+        match attacher.request(Request::Detach(id)).await {
+            Ok(_) => info!(endpoint = %id, "container removed; detached"),
+            Err(error) => warn!(container, error = %error.0, "can't detach"),
+        }
+    }
+}
+
 /// Attaches a container again, if it was attached before and is running.
 async fn inspect_container(attacher: &Attacher, engine: Engine, id: &str) {
-    if attacher.containers.lock().started_by(engine, id).is_empty() {
+    if attacher
+        .containers
+        .attachments()
+        .started_by(engine, id)
+        .is_empty()
+    {
         return;
     }
 
@@ -148,7 +169,8 @@ async fn inspect_container(attacher: &Attacher, engine: Engine, id: &str) {
     match answer.and_then(|output| engine::inspected(&output)) {
         Ok(container) => {
             if let Some(pid) = container.pid {
-                attacher.started(engine, id, pid).await;
+                let attachments = attacher.containers.attachments().started_by(engine, id);
+                attacher.restart(&attachments, pid).await;
             }
         }
         Err(error) => {

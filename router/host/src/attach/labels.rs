@@ -8,6 +8,7 @@ use std::time::Duration;
 use tracing::{debug, warn};
 use weft_core::node::{Command, Reply};
 use weft_life::{Attachment, Namespace};
+use weft_model::control::PODMAN_ID_PREFIX;
 use weft_model::labels::{Labelled, Selected};
 use weft_model::objects::{
     AttachRequest, Details, Endpoint, EndpointLabels, Engine, FULL_NAMES_LABEL, Labels,
@@ -17,7 +18,7 @@ use weft_model::text::plain;
 use weft_model::view::View;
 use weft_model::{EndpointId, ErrorKind};
 
-use super::{Attacher, PODMAN_ID_PREFIX, engines, pods};
+use super::{Attacher, engines, pods};
 use crate::core_thread::{Clock, Passes};
 use crate::engine;
 use crate::error::ApiError;
@@ -94,28 +95,13 @@ fn engine_with_labels(attachment: &Attachment) -> Option<Engine> {
 
 impl Attacher {
     /// Stores an attached container's details, with a new revision if they have changed.
-    pub(crate) fn update_details(&self, id: EndpointId, mut details: Details) -> Arc<Details> {
-        details.limit_labels();
-        let mut attachments = self.containers.lock();
-        if let Some(stored) = attachments.details(&id) {
-            details.revision = stored.revision;
-            if details == *stored {
-                return stored;
-            }
-        }
-
-        details.revision = Clock::wall().0.max(details.revision + 1);
-        let details = Arc::new(details);
-        if attachments.get(&id).is_some() {
-            self.store(attachments.set_details(id, details.clone()));
-            self.containers.changed();
-        }
-        details
+    pub(crate) fn update_details(&self, id: EndpointId, details: Details) -> Arc<Details> {
+        self.change(|life| life.update_details(id, details, Clock::wall()))
     }
 
     /// Replaces those labels of an attached container whose keys have this prefix.
     pub fn replace_labels(&self, id: EndpointId, prefix: &str, labels: Labels) {
-        let Some(stored) = self.containers.lock().details(&id) else {
+        let Some(stored) = self.containers.attachments().details(&id) else {
             return;
         };
 
@@ -129,12 +115,13 @@ impl Attacher {
     /// started.
     pub async fn add_engine_details(self, id: EndpointId) {
         let find = |a: &Attachment| engine_with_labels(a).zip(a.engine_id());
-        let Some((engine, container)) = self.containers.lock().get(&id).and_then(find) else {
+        let Some((engine, container)) = self.containers.attachments().get(&id).and_then(find)
+        else {
             return;
         };
 
         let output = engines::output(engine::inspect(engine, &container)).await;
-        let requested = self.containers.lock().details(&id);
+        let requested = self.containers.attachments().details(&id);
         match (
             output.and_then(|output| engine::inspected(&output)),
             requested,
@@ -164,7 +151,7 @@ impl Attacher {
             return None;
         }
 
-        let attachments = self.containers.lock();
+        let attachments = self.containers.attachments();
         let attachment = attachments.get(&endpoint.id)?;
         let stored = attachments.details(&endpoint.id);
         let is_of_docker = attachment.is_of_docker();
@@ -173,7 +160,6 @@ impl Attacher {
             (None, _) if is_of_docker => None,
             (None, None) => {
                 let details = basic_details(endpoint, attachment.namespace());
-                drop(attachments);
                 Some((self.update_details(endpoint.id, details), false))
             }
             (_, stored) => Some((stored?, is_of_docker)),

@@ -6,7 +6,7 @@ use weft_model::Label;
 use weft_model::objects::{Endpoint, FULL_NAMES_LABEL, POD_NAMESPACE_LABEL, Selector};
 use weft_model::view::View;
 
-use super::{Attacher, mismatches};
+use super::Attacher;
 use crate::warning::DaemonWarning;
 use crate::warning::stack::StackWarning;
 
@@ -30,9 +30,11 @@ fn namespace(pod: &Endpoint) -> Option<&str> {
 impl Attacher {
     pub fn pod_warnings(&self, view: &View) -> Vec<DaemonWarning> {
         let mut warnings = ambiguous_names(view);
-        if view.own_pods().next().is_some() {
-            let moved = mismatches::moved(view, &self.containers.lock());
-            for (attachment, pod) in moved.iter().filter(|(_, endpoint)| endpoint.is_pod()) {
+        let attachments = self.containers.attachments();
+        for pod in view.own_endpoints().filter(|endpoint| endpoint.is_pod()) {
+            if let Some(attachment) = attachments.get(&pod.id)
+                && attachment.attached.ip != pod.ip
+            {
                 warnings.push(StackWarning::PodAddressLost {
                     namespace: namespace(pod).unwrap_or("default").to_owned(),
                     pod: pod.called(),

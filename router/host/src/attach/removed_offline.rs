@@ -11,7 +11,7 @@ use super::Attacher;
 
 impl Attacher {
     /// Detaches the containers that plugins have noted. Must be called before anything is attached.
-    pub async fn detach_removed(&self, run_dir: &Path) {
+    pub(super) async fn detach_removed(&self, run_dir: &Path) {
         let notes = fs::read_dir(run_dir.join(DEFERRED_DETACH_DIR))
             .into_iter()
             .flatten();

@@ -4,7 +4,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
 use tracing::warn;
-use weft_life::Attachment;
+use weft_life::{Attachment, Request};
 use weft_model::objects::Which;
 use weft_model::{Backoff, EndpointId};
 
@@ -21,17 +21,18 @@ impl Attacher {
     /// and routes.
     pub async fn settle_container(self, id: EndpointId) {
         let mut pause = CHECKS.first;
-        while pause < CHECKS.max && self.adapt_container(id).await.is_some() {
+        while pause < CHECKS.max && self.attachment(id).is_ok() {
+            // It logs its own failures.
+            let _ = self.request(Request::Adapt(id)).await;
             tokio::time::sleep(pause).await;
             pause = CHECKS.after(pause);
         }
     }
 
-    /// Returns `None` once the container is detached.
-    async fn adapt_container(&self, id: EndpointId) -> Option<()> {
-        let netns = namespaces::reopen(&self.find(&Which::Id(id)).pop()?)?;
-        let _lock = self.containers.lock_netns(&netns).await.ok()?;
-        let attachment = self.find(&Which::Id(id)).pop()?;
+    /// Returns `None` if the container has ended.
+    pub(super) async fn adapt_container(self, id: EndpointId) -> Option<()> {
+        let attachment = self.attachment(id).ok()?;
+        let netns = namespaces::reopen(&attachment)?;
 
         let inside = netns.try_clone().ok()?;
         let plan = self.core.current_view().ok()?.plan;
@@ -51,12 +52,12 @@ impl Attacher {
     /// Sets up a name server inside a container with several networks, because weft's own answers
     /// by the network of the client's address only.
     pub(super) async fn join_names(&self, id: EndpointId, netns: &OwnedFd) {
-        let others = self.containers.lock().others_in_netns(&id);
+        let others = self.containers.attachments().others_in_netns(&id);
         if others.is_empty() {
             return;
         }
 
-        let itself = self.containers.lock().find(&Which::Id(id));
+        let itself = self.containers.attachments().find(&Which::Id(id));
         let all = others.into_iter().chain(itself);
         for attachment in all {
             self.resolve_inside(attachment, netns).await;
@@ -64,23 +65,21 @@ impl Attacher {
     }
 
     /// Sets up the name server inside the container, unless it has one.
-    async fn resolve_inside(&self, mut attachment: Attachment, netns: &OwnedFd) {
+    async fn resolve_inside(&self, attachment: Attachment, netns: &OwnedFd) {
         if attachment.own_name_servers {
             return;
         }
 
         let id = attachment.attached.id;
-        attachment.own_name_servers = true;
-        let batch = self.containers.lock().insert(attachment);
-        self.disk.write(None, batch);
-        self.containers.changed();
+        self.change(|life| life.resolve_inside(id));
         self.names_inside.begin_or_warn(&id, netns).await;
     }
 
-    /// Returns the namespace if it has another attachment.
-    pub(super) fn others_in_netns(&self, id: &EndpointId) -> Option<OwnedFd> {
-        let others = self.containers.lock().others_in_netns(id);
-        others.iter().find_map(namespaces::reopen)
+    pub(super) async fn route_others(self, id: EndpointId) {
+        let others = self.containers.attachments().others_in_netns(&id);
+        if let Some(netns) = others.iter().find_map(namespaces::reopen) {
+            self.apply_container_routes(netns).await;
+        }
     }
 
     /// Updates the container's routes to the networks to which it is still attached.
@@ -110,7 +109,7 @@ impl Attacher {
 
     /// Updates the routes of all containers, because earlier releases configured some differently.
     pub async fn apply_all_container_routes(self) {
-        let attachments: Vec<Attachment> = self.containers.lock().all().cloned().collect();
+        let attachments: Vec<Attachment> = self.containers.attachments().all().cloned().collect();
         for netns in attachments.iter().filter_map(namespaces::reopen) {
             self.apply_container_routes(netns).await;
         }

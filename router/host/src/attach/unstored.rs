@@ -1,10 +1,8 @@
 //! Containers that end while the disk is frozen or full. Their removal is published only once it is
 //! stored, so other hosts keep sending connections until then.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Notify;
 use weft_model::EndpointId;
 
 use super::Attacher;
@@ -13,11 +11,10 @@ use super::Attacher;
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Attacher {
-    /// Makes the kernel refuse connections to ended containers while the disk lags. `ended` is
-    /// notified when an interface disappears.
-    pub async fn refuse_ended(self, ended: Arc<Notify>) {
-        loop {
-            ended.notified().await;
+    /// Makes the kernel refuse connections to ended containers while the disk lags.
+    pub async fn refuse_ended(self) {
+        let mut interface_gone = self.owner.interface_gone.subscribe();
+        while interface_gone.changed().await.is_ok() {
             if tokio::time::timeout(REMOVAL_TIMEOUT, self.disk.lagging())
                 .await
                 .is_err()

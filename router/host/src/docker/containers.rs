@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use serde_json::json;
 use tokio::sync::MutexGuard;
 use tracing::{debug, info, warn};
-use weft_core::node::{Command, Reply};
+use weft_core::node::Command;
 use weft_model::labels::{NETWORK_LABEL, Selected};
 use weft_model::objects::{
     Endpoint, PORTS_LABEL, PROJECT_LABEL, PUBLISH_LABEL, WEFT_PREFIX, Which,
@@ -28,9 +28,8 @@ use super::scopes::Scope;
 use super::sidecars::sidecars_of;
 use super::summarize::{port_bindings, summarize};
 use super::{DRIVER, Driver, mounts, ports};
-use crate::containers::DriverEndpoints;
 use crate::containers::private_names::Inspection;
-use crate::error::{ApiError, unexpected};
+use crate::error::ApiError;
 use crate::warning::stack::StackWarning;
 
 /// Published ports on their way from one endpoint of a container to another.
@@ -69,15 +68,13 @@ impl Driver {
             let Some(endpoint) = self.endpoint_of(&joined.endpoint) else {
                 continue;
             };
-            let container = inspected.id.clone();
-            self.attacher.save_container(endpoint, &container);
-            self.state.endpoints().set_container(endpoint, container);
+            self.save_container(endpoint, &inspected.id);
             attached = self.containers.namespace_of(endpoint);
             self.correct_ports(endpoint, &inspected, &scope).await;
 
             let names = inspected.names(joined);
             let labels = inspected.labels(joined);
-            let network = self.state.endpoint(&self.core, &endpoint);
+            let network = self.endpoint(&endpoint);
             let network = network.map(|endpoint| endpoint.network);
             let old = network
                 .ok()
@@ -144,12 +141,22 @@ impl Driver {
         Ok(())
     }
 
+    fn save_container(&self, id: EndpointId, container: &str) {
+        if let Some(attachment) = self.containers.attachments().get(&id) {
+            let keeps_address = self
+                .private
+                .keeps_address(container, attachment.attached.ip);
+            self.attacher
+                .change(|life| life.set_container(id, container, keeps_address));
+        }
+    }
+
     /// Moves the ports that were published before their container was known to its own address.
     async fn correct_ports(&self, endpoint: EndpointId, container: &Inspected, scope: &Scope) {
         let bindings = port_bindings(container);
         let correction =
             |endpoint: &Endpoint| scope.correction(endpoint.published_ports(), &bindings);
-        let present = self.state.endpoint(&self.core, &endpoint);
+        let present = self.endpoint(&endpoint);
         if !present.is_ok_and(|present| correction(&present).is_some()) {
             return;
         }
@@ -169,7 +176,7 @@ impl Driver {
     /// replace their attachments.
     pub(super) fn note_inherited(&self) {
         let inherited = {
-            let attachments = self.containers.lock();
+            let attachments = self.containers.attachments();
             let of_docker = attachments.all().filter(|a| a.is_of_docker());
             of_docker.filter_map(|a| a.engine_id()).collect()
         };
@@ -433,22 +440,20 @@ impl Driver {
         change: impl FnOnce(&mut Endpoint),
     ) -> Result<(), ApiError> {
         self.core.may_write().await;
-        let before = self.state.endpoint(&self.core, id)?;
+        let queued = self.attacher.change(|life| {
+            let command = life
+                .describe(id, change)?
+                .map(|endpoint| Command::Describe {
+                    id: *id,
+                    labels: endpoint.labels.to_map(),
+                    names: endpoint.names,
+                });
+            Ok::<_, ApiError>(command.map(|command| self.core.ask(command)))
+        });
 
-        let answer = {
-            let mut endpoints = self.state.endpoints();
-            let endpoint = endpoints.describe(before);
-            change(endpoint);
-            self.core.ask(Command::Describe {
-                id: *id,
-                names: endpoint.names.clone(),
-                labels: endpoint.labels.to_map(),
-            })
-        };
-
-        match answer.await? {
-            Reply::Attached(_) => Ok(()),
-            other => Err(unexpected(&other)),
+        if let Some(answer) = queued? {
+            answer.await?;
         }
+        Ok(())
     }
 }

@@ -19,11 +19,11 @@ use ipnet::Ipv4Net;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 use tracing::warn;
-use weft_core::node::{Command, Reply};
+use weft_life::{Reply, Request};
 use weft_model::layout::{container_mac, gateway4, gateway6, halves, mac_text};
 use weft_model::objects::{
-    ContainerPorts, Endpoint, EndpointKind, LIMIT_LABELS, Limits, NetworkView, PROJECT_LABEL,
-    PUBLISH_LABEL, Published, SERVICE_TAG_LABEL, write_container_ports,
+    ContainerPorts, Endpoint, LIMIT_LABELS, Limits, NetworkView, PROJECT_LABEL, PUBLISH_LABEL,
+    Published, SERVICE_TAG_LABEL, write_container_ports,
 };
 use weft_model::view::View;
 use weft_model::{EndpointId, ErrorKind, NetworkName};
@@ -37,7 +37,6 @@ use super::replicas::{has_neighbour_with, joins_replicas};
 use super::scopes::RequestedPorts;
 use super::state::EngineNetwork;
 use super::{ADDRESS_SPACE, Driver, ENGINE_GATEWAY, NOT_YET, WEFT_NETWORK, ports};
-use crate::containers::DriverEndpoints;
 use crate::error::{ApiError, unexpected};
 use crate::publish::admission::{AdmissionError, Starter};
 
@@ -160,11 +159,12 @@ impl Driver {
     /// Releases the address of a container that was not created. Otherwise, it is released with its
     /// endpoint.
     pub(super) async fn release_address(&self, request: AddressRequest) -> Result<Value, ApiError> {
-        if let Ok(ip) = parse_address(&request.address) {
-            let reserved = self.state.endpoints().take_reserved(ip);
-            if let Some(id) = reserved {
-                self.attacher.release(id).await;
-            }
+        if let Ok(ip) = parse_address(&request.address)
+            && let Some(endpoint) = self.attacher.read(|life| life.reserved(ip))
+        {
+            self.attacher
+                .request(Request::Unreserve(endpoint.id))
+                .await?;
         }
         Ok(json!({}))
     }
@@ -180,8 +180,7 @@ impl Driver {
             "" => self.reserve(network, None).await?,
             text => {
                 let ip = parse_address(text)?;
-                let reserved = self.state.endpoints().reserved(ip);
-                match reserved {
+                match self.attacher.read(|life| life.reserved(ip)) {
                     Some(endpoint) => endpoint,
                     // The daemon has been restarted since the address was reserved.
                     None => self.reserve(network, Some(ip)).await?,
@@ -200,9 +199,8 @@ impl Driver {
             ));
         }
 
-        self.state
-            .endpoints()
-            .assign(request.endpoint, endpoint.clone());
+        self.attacher
+            .change(|life| life.assign(&endpoint.id, request.endpoint))?;
         if !limits.is_none() {
             self.describe(&endpoint.id, |endpoint| {
                 endpoint.labels.extend(limits.labels())
@@ -231,9 +229,9 @@ impl Driver {
     /// Creates the interface. Older engines create the container's namespace only after the answer.
     pub async fn join(&self, request: EndpointRequest) -> Result<Value, ApiError> {
         let network = self.network_of(&request)?;
-        let known = self.state.endpoints().find(&request.endpoint);
+        let known = self.endpoint_of(&request.endpoint);
         let id = known.ok_or_else(|| invalid(NOT_YET))?;
-        let endpoint = self.state.endpoint(&self.core, &id)?;
+        let endpoint = self.endpoint(&id)?;
 
         let view = self.core.current_view()?;
         let known = view.network(network.network.as_str());
@@ -245,10 +243,11 @@ impl Driver {
             Some(self.default_route(&request).await)
         };
 
-        let attached =
-            self.attacher
-                .attach_for_docker(&endpoint, &request.endpoint, request.sandbox_key);
-        let joined = joined(&view, &endpoint, attached.await?, route);
+        let sandbox = request.sandbox_key;
+        let joined = match self.attacher.request(Request::Join { id, sandbox }).await? {
+            Reply::Joined(interface) => joined(&view, &endpoint, interface, route),
+            other => return Err(unexpected(&other)),
+        };
         Ok(serde_json::to_value(joined).expect("plain data always encodes"))
     }
 
@@ -311,9 +310,9 @@ impl Driver {
         let running = view
             .own_endpoints()
             .filter(|e| e.id != id && e.requests_ports());
-        for endpoint in running {
-            let container = self.state.container(&endpoint.id);
-            candidates.retain(|candidate| Some(&candidate.id) != container.as_ref());
+        let attachments = self.containers.attachments();
+        for container in running.filter_map(|endpoint| attachments.container(&endpoint.id)) {
+            candidates.retain(|candidate| candidate.id != container);
         }
         match self.check_ports(&view, &candidates, &ports).await {
             Err(error) if !error.is_undecided() => return Err(error.into_api()),
@@ -393,7 +392,7 @@ impl Driver {
     }
 
     async fn withdraw_ports(&self, id: &EndpointId) {
-        let endpoint = self.state.endpoint(&self.core, id);
+        let endpoint = self.endpoint(id);
         if !endpoint.is_ok_and(|endpoint| endpoint.requests_ports()) {
             return;
         }
@@ -417,7 +416,10 @@ impl Driver {
         request: EndpointRequest,
     ) -> Result<Value, ApiError> {
         if let Some(id) = self.endpoint_of(&request.endpoint) {
-            self.attacher.ended_in_docker(id).await?;
+            let docker_id = request.endpoint;
+            self.attacher
+                .request(Request::Ended { id, docker_id })
+                .await?;
         }
         Ok(json!({}))
     }
@@ -428,21 +430,12 @@ impl Driver {
         network: NetworkName,
         ip: Option<Ipv4Addr>,
     ) -> Result<Endpoint, ApiError> {
-        let command = Command::Attach {
-            kind: EndpointKind::Container,
-            names: Vec::new(),
-            network,
-            ip,
-            labels: BTreeMap::new(),
-        };
-
-        // Otherwise, the endpoint could be released as an orphan before it is stored here.
-        let _reserving = self.state.reserving();
-        match self.core.command(command).await? {
-            Reply::Attached(endpoint) => {
-                self.state.endpoints().reserve(endpoint.clone());
-                Ok(endpoint)
-            }
+        match self
+            .attacher
+            .request(Request::Reserve { network, ip })
+            .await?
+        {
+            Reply::Reserved(endpoint) => Ok(endpoint),
             other => Err(unexpected(&other)),
         }
     }
@@ -450,18 +443,17 @@ impl Driver {
     /// Returns the endpoint with this id in the engine, even if it was created before the daemon
     /// started.
     pub(super) fn endpoint_of(&self, engine_id: &str) -> Option<EndpointId> {
-        let known = self.state.endpoints().find(engine_id);
-        known.or_else(|| {
-            let attachments = self.containers.lock();
-            let mut all = attachments.all();
-            let found = all.find(|a| a.docker_endpoint() == Some(engine_id));
-            found.map(|attachment| attachment.attached.id)
-        })
+        self.attacher.read(|life| life.assigned(engine_id))
+    }
+
+    /// Returns an endpoint as it was last sent to the core. The view may be older.
+    pub(super) fn endpoint(&self, id: &EndpointId) -> Result<Endpoint, ApiError> {
+        Ok(self.attacher.read(|life| life.endpoint(id))?)
     }
 
     /// Returns the endpoints of running containers, with their ids in the engine.
     pub fn endpoints(&self) -> Vec<(String, EndpointId)> {
-        let attachments = self.containers.lock();
+        let attachments = self.containers.attachments();
         attachments
             .all()
             .filter(|a| a.namespace().is_some())

@@ -13,7 +13,6 @@ use tracing::warn;
 
 use super::Driver;
 use super::messages::EndpointRequest;
-use crate::containers::DriverEndpoints;
 use crate::error::ApiError;
 
 /// Used while the engine starts, and can't be asked for its directory.
@@ -27,7 +26,7 @@ impl Driver {
     /// Answers the engine's last request before the container's first process runs.
     pub(super) async fn endpoint_info(&self, request: EndpointRequest) -> Result<Value, ApiError> {
         let id = self.endpoint_of(&request.endpoint);
-        if let Some(endpoint) = id.and_then(|id| self.state.endpoint(&self.core, &id).ok()) {
+        if let Some(endpoint) = id.and_then(|id| self.endpoint(&id).ok()) {
             let root = self.state.info().map(|info| info.root);
             let root = root.unwrap_or_else(|| PathBuf::from(DEFAULT_ROOT));
             let _ = tokio::task::spawn_blocking(move || correct_all(&root, endpoint.ip)).await;

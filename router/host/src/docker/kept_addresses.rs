@@ -13,13 +13,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use weft_life::Attachment;
+use tracing::warn;
+use weft_life::{Attachment, Reply, Request};
 use weft_model::objects::Endpoint;
 use weft_model::{EndpointId, Label, NetworkName};
 
 use super::Driver;
 use super::messages::Options;
-use crate::containers::DriverEndpoints;
 
 /// Option with the name of the container for which an address is requested, from Docker 29 on.
 pub(super) const ENDPOINT_NAME: &str = "com.docker.network.endpoint.name";
@@ -35,7 +35,7 @@ impl Driver {
     ) -> Option<Endpoint> {
         let stored: Vec<Attachment> = self
             .containers
-            .lock()
+            .attachments()
             .all()
             .filter(|a| a.kept_for().is_some() && a.attached.network == *network)
             .cloned()
@@ -54,18 +54,14 @@ impl Driver {
             None => a.kept_for() == container.as_deref(),
         })?;
 
-        let id = attachment.attached.id;
-        // Otherwise, the endpoint could be released as an orphan before it is reserved.
-        let _reserving = self.state.reserving();
-        self.attacher.reuse_stopped(id).await;
-        let endpoint = Endpoint {
-            names: Vec::new(),
-            labels: Default::default(),
-            ..self.state.endpoint(&self.core, &id).ok()?
-        };
-
-        self.state.endpoints().reserve(endpoint.clone());
-        Some(endpoint)
+        match self
+            .attacher
+            .request(Request::Reuse(attachment.attached.id))
+            .await
+        {
+            Ok(Reply::Reserved(endpoint)) => Some(endpoint),
+            _ => None,
+        }
     }
 
     /// Returns the id of the stopped container with this name. While the engine is starting, it has
@@ -87,7 +83,7 @@ impl Driver {
         let containers: Vec<String> = match self.starting_in(network).await {
             Some(starting) => starting.into_keys().collect(),
             None => {
-                let attachments = self.containers.lock();
+                let attachments = self.containers.attachments();
                 let is_running = |a: &Attachment| a.docker_endpoint().is_some();
                 if attachments
                     .all()
@@ -115,8 +111,8 @@ impl Driver {
         let (mut stored, left): (Vec<_>, Vec<_>) = stored
             .into_iter()
             .partition(|a| networks.contains(&a.attached.network));
-        let left: Vec<EndpointId> = left.iter().map(|a| a.attached.id).collect();
-        self.attacher.detach_stopped(&left).await;
+        self.free_addresses(left.iter().map(|a| (a.attached.id, container)).collect())
+            .await;
 
         let Some(pid) = pid else {
             return BTreeMap::new();
@@ -125,9 +121,7 @@ impl Driver {
             .iter()
             .any(|a| a.pid() != Some(pid) || a.namespace().is_none())
         {
-            self.attacher
-                .reattach_selected(|all| all.kept_for(container), pid)
-                .await;
+            self.attacher.restart(&stored, pid).await;
             stored = self.stored(container);
         }
 
@@ -141,29 +135,43 @@ impl Driver {
     /// Frees the addresses of containers that the engine has removed. `is_removed` gets the
     /// container's id.
     pub(super) async fn free_kept(&self, is_removed: impl Fn(&str) -> bool) {
-        let removed: Vec<EndpointId> = self
-            .containers
-            .lock()
+        let attachments = self.containers.attachments();
+        let kept = attachments
             .all()
-            .filter(|a| a.kept_for().is_some_and(&is_removed))
-            .map(|a| a.attached.id)
+            .filter_map(|a| Some((a.attached.id, a.kept_for()?)));
+        let removed = kept
+            .filter(|(_, container)| is_removed(container))
             .collect();
-        self.attacher.detach_stopped(&removed).await;
+        self.free_addresses(removed).await;
     }
 
     /// Frees one address of a stopped container.
     pub(super) async fn free_kept_at(&self, container: &str, ip: Ipv4Addr) {
-        let kept = self
-            .stored(container)
+        // Another job can have removed the attachment, and still be releasing its address.
+        if let Some(id) = self
+            .core
+            .view()
+            .and_then(|view| Some(view.endpoint_at(ip)?.id))
+        {
+            self.free_addresses(vec![(id, container)]).await;
+        }
+    }
+
+    /// Frees the addresses of these endpoints, if they are still kept for these containers.
+    async fn free_addresses(&self, kept: Vec<(EndpointId, &str)>) {
+        let requests = kept
             .into_iter()
-            .filter(|a| a.attached.ip == ip);
-        let ids: Vec<EndpointId> = kept.map(|a| a.attached.id).collect();
-        self.attacher.detach_stopped(&ids).await;
-        // Another task can have removed the attachment, and still be releasing its address.
-        drop(self.containers.pause().await);
+            .map(|(id, container)| Request::Free {
+                id,
+                container: container.to_owned(),
+            })
+            .collect();
+        if let Err(error) = self.attacher.request_all(requests).await {
+            warn!(error = %error.0, "can't free the addresses of removed containers");
+        }
     }
 
     fn stored(&self, container: &str) -> Vec<Attachment> {
-        self.containers.lock().kept_for(container)
+        self.containers.attachments().kept_for(container)
     }
 }

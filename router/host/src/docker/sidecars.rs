@@ -41,12 +41,12 @@ impl Driver {
         sidecars.retain(|summary| summary.parent().is_some());
 
         let of_docker: Vec<EndpointId> = {
-            let attachments = self.containers.lock();
+            let attachments = self.containers.attachments();
             let of_docker = attachments.all().filter(|a| a.is_of_docker());
             of_docker.map(|a| a.attached.id).collect()
         };
         for id in of_docker {
-            let Some(stored) = self.containers.lock().details(&id) else {
+            let Some(stored) = self.containers.attachments().details(&id) else {
                 continue;
             };
             let sidecars = sidecars_of(&stored, &sidecars);

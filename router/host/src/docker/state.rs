@@ -1,32 +1,27 @@
 //! State of the network driver. Each part has its own lock, which must not be held while waiting.
 //! Code that needs several takes them in the order of the fields.
 
-mod endpoints;
 mod networks;
 mod projects;
+mod replicas;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use weft_core::store::{Batch, Stored};
 use weft_model::compose::HeldNetwork;
-use weft_model::objects::Endpoint;
-use weft_model::{EndpointId, ErrorKind};
 
 use super::default_route::Candidate;
 use super::engine::{Engine, Info};
 use super::projects::Homes;
 use super::scopes::{Scope, Scopes};
-use crate::containers::{Containers, DriverEndpoints};
-use crate::core_thread::Core;
+use crate::containers::Containers;
 use crate::engine::summary::Summary;
-use crate::error::ApiError;
 use crate::warning::DaemonWarning;
 use crate::warning::stack::StackWarning;
-use endpoints::Endpoints;
 pub(super) use networks::{EngineNetwork, NetworkRole, Networks, Role};
 use projects::Projects;
+use replicas::Replicas;
 
 #[derive(Debug, Default)]
 pub struct DockerState {
@@ -34,7 +29,7 @@ pub struct DockerState {
     homes: Mutex<Homes>,
     networks: Mutex<Networks>,
     scopes: Mutex<Scopes>,
-    endpoints: Mutex<Endpoints>,
+    replicas: Mutex<Replicas>,
     /// Warnings by the id of a running container.
     container_warnings: Mutex<BTreeMap<String, StackWarning>>,
     info: Mutex<Option<Info>>,
@@ -49,17 +44,6 @@ pub struct DockerState {
     pub(super) claiming: tokio::sync::Mutex<()>,
     /// Signals that the engine may have deleted volumes.
     pub(super) deletions: tokio::sync::Notify,
-    /// Number of addresses that are being requested from the core.
-    requested: AtomicUsize,
-}
-
-/// Exists while an address is being requested.
-pub(super) struct Reserving<'a>(&'a AtomicUsize);
-
-impl Drop for Reserving<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::AcqRel);
-    }
 }
 
 impl DockerState {
@@ -72,13 +56,6 @@ impl DockerState {
             scopes: Mutex::new(Scopes::restore(stored)),
             ..Self::default()
         }
-    }
-
-    /// Must be called before an address is requested from the core. The guard must live until the
-    /// endpoint is stored here.
-    pub(super) fn reserving(&self) -> Reserving<'_> {
-        self.requested.fetch_add(1, Ordering::AcqRel);
-        Reserving(&self.requested)
     }
 
     pub(super) fn projects(&self) -> MutexGuard<'_, Projects> {
@@ -97,8 +74,8 @@ impl DockerState {
         self.scopes.lock()
     }
 
-    pub(super) fn endpoints(&self) -> MutexGuard<'_, Endpoints> {
-        self.endpoints.lock()
+    pub(super) fn replicas(&self) -> MutexGuard<'_, Replicas> {
+        self.replicas.lock()
     }
 
     pub(super) fn info(&self) -> Option<Info> {
@@ -174,7 +151,7 @@ impl DockerState {
     pub fn warnings(&self, containers: &Containers) -> Vec<DaemonWarning> {
         // `weft attach` has read the labels of these.
         let attached = containers
-            .lock()
+            .attachments()
             .containers_of(weft_model::objects::Engine::Docker);
 
         let networks = self.networks();
@@ -194,38 +171,6 @@ impl DockerState {
         of_networks
             .chain(of_containers.map(DaemonWarning::Stack))
             .collect()
-    }
-}
-
-impl DriverEndpoints for DockerState {
-    fn container(&self, id: &EndpointId) -> Option<String> {
-        self.endpoints().container(id)
-    }
-
-    fn awaits(&self, id: &EndpointId) -> bool {
-        self.requested.load(Ordering::Acquire) > 0 || self.endpoints().contains(id)
-    }
-
-    fn endpoint(&self, core: &Core, id: &EndpointId) -> Result<Endpoint, ApiError> {
-        let described = self.endpoints().description(id);
-        if let Some(endpoint) = described {
-            return Ok(endpoint);
-        }
-
-        let view = core.current_view()?;
-        let found = view.endpoints.iter().find(|endpoint| endpoint.id == *id);
-        found.cloned().ok_or_else(|| {
-            let text = format!("the cluster no longer has endpoint {id}");
-            ApiError::new(ErrorKind::NotFound, text)
-        })
-    }
-
-    fn forget_endpoint(&self, id: &EndpointId) {
-        self.endpoints().forget(id);
-    }
-
-    fn forget_descriptions(&self, ids: &[EndpointId]) {
-        self.endpoints().forget_descriptions(ids);
     }
 }
 

@@ -14,7 +14,6 @@ use super::Driver;
 use super::engine::Engine;
 use super::kept_addresses::ENDPOINT_NAME;
 use super::messages::Options;
-use crate::containers::DriverEndpoints;
 
 /// How long the engine can take to answer for the containers that it is not starting.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
@@ -27,10 +26,10 @@ impl Driver {
         if let Some(summary) = self.private.summary_of(container)
             && summary.service().is_some()
             && !summary.is_one_off()
-            && let Ok(endpoint) = self.state.endpoint(&self.core, &endpoint)
+            && let Ok(endpoint) = self.endpoint(&endpoint)
         {
             self.state
-                .endpoints()
+                .replicas()
                 .note_replica(&summary.details.name, container, &endpoint);
         }
     }
@@ -43,7 +42,7 @@ impl Driver {
         options: &Options,
     ) -> Option<Endpoint> {
         // Names are unique, so the earlier container is gone or renamed if another has its name.
-        let mut replaced = self.state.endpoints().replicas_in(network);
+        let mut replaced = self.state.replicas().replicas_in(network);
         replaced.retain(|_, old| {
             self.private
                 .summary_of(&old.container)

@@ -51,7 +51,6 @@ pub async fn watch(driver: Driver, wanted: DockerUse, socket: Result<Option<Driv
 
 async fn serve(driver: &Arc<Driver>, wanted: DockerUse, mut socket: Result<Option<DriverSocket>>) {
     driver.note_inherited();
-    driver.attacher.resume_for_docker();
     let mut logged = None;
     loop {
         match socket {
@@ -100,7 +99,6 @@ async fn watch_engines(driver: &Arc<Driver>) {
         }
 
         driver.private.expect_nothing();
-        driver.release_expired().await;
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
@@ -158,7 +156,6 @@ async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
                 }
             }
             _ = cleanup.tick() => {
-                driver.release_expired().await;
                 driver.detach_missing(engine, &mut missing).await?;
             }
         }
@@ -228,13 +225,5 @@ impl Driver {
         let info = engine.info().await?;
         self.state.set_info(info.clone());
         Ok(info)
-    }
-
-    /// Releases addresses that an engine requested for containers which it did not start.
-    async fn release_expired(&self) {
-        let expired = self.state.endpoints().take_expired();
-        for id in expired {
-            self.attacher.release(id).await;
-        }
     }
 }

@@ -56,7 +56,7 @@ pub fn details_for_member(
         return Err(QueryRefusal::NoRight);
     }
 
-    let details = containers.lock().details(&id);
+    let details = containers.attachments().details(&id);
     details
         .and_then(|details| part(&details, offset))
         .ok_or(QueryRefusal::NoDetails(id))
@@ -174,7 +174,7 @@ impl Fetcher {
 
         for key @ (node, id) in wanted.keys() {
             if *node == view.me
-                && let Some(details) = self.containers.lock().details(id)
+                && let Some(details) = self.containers.attachments().details(id)
             {
                 self.details.insert(*key, details);
             }

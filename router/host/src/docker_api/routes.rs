@@ -187,7 +187,7 @@ impl Request {
         }
 
         let summary = client.and_then(|netns| self.api.engine.summary_at(netns));
-        let attachments = self.api.containers.lock();
+        let attachments = self.api.containers.attachments();
         let inside = attachments.all().filter(|a| {
             a.namespace()
                 .is_some_and(|netns| Some(netns.number()) == client)

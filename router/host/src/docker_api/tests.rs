@@ -8,7 +8,6 @@ use weft_model::{AddressPlan, ClusterId, EndpointId, NodeId};
 
 use super::filters::{Filters, OF_EVENTS, OF_LISTS};
 use super::*;
-use crate::docker::DockerState;
 
 const RESTRICTED: u8 = 3;
 const OLDER: u8 = 4;
@@ -78,7 +77,7 @@ fn only_members_that_may_publish_get_all_labels() {
     let (cluster, member) = (ClusterId([1; 16]), NodeId([2; 32]));
     let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &cluster).unwrap();
     let mut view = View::empty(NodeId([1; 32]), cluster, plan);
-    let containers = Containers::new(Default::default(), Arc::new(DockerState::default()));
+    let containers = Containers::new(Default::default());
     for may_publish in [false, true] {
         view.admissions.insert(
             member,

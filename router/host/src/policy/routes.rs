@@ -32,7 +32,11 @@ pub struct Container {
 /// inside.
 pub(super) fn candidates(containers: &Containers) -> BTreeMap<u64, Container> {
     let mut found = BTreeMap::new();
-    for attachment in containers.lock().all().filter(|a| a.own_name_servers) {
+    for attachment in containers
+        .attachments()
+        .all()
+        .filter(|a| a.own_name_servers)
+    {
         if let Some(namespace) = attachment.namespace() {
             let container = found.entry(namespace.number()).or_insert(Container {
                 attachments: Vec::new(),

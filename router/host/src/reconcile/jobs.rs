@@ -60,7 +60,7 @@ pub(super) struct Queue {
 }
 
 /// Exists while weft creates or deletes an interface in several steps. Dropping it requests a pass.
-pub(crate) struct InterfaceChange<'a>(&'a Jobs);
+pub(crate) struct InterfaceChange(Jobs);
 
 impl Jobs {
     pub(super) fn new() -> (Self, Queue) {
@@ -92,13 +92,13 @@ impl Jobs {
         self.revision.load(SeqCst)
     }
 
-    pub(super) fn begin_interface_change(&self) -> InterfaceChange<'_> {
+    pub(super) fn begin_interface_change(&self) -> InterfaceChange {
         self.interface_changes.fetch_add(1, SeqCst);
-        InterfaceChange(self)
+        InterfaceChange(self.clone())
     }
 }
 
-impl Drop for InterfaceChange<'_> {
+impl Drop for InterfaceChange {
     fn drop(&mut self) {
         self.0.interface_changes.fetch_sub(1, SeqCst);
         self.0.invalidate();

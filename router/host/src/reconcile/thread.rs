@@ -87,9 +87,8 @@ pub struct LocalInputs {
     pub(crate) wireguard_port: Option<u16>,
     /// Number of connections that a container may have open.
     pub container_connections: filter::ConnectionLimit,
-    /// Endpoints that are being detached. They get no more traffic, although the view still has
-    /// them.
-    pub(crate) leaving: BTreeSet<EndpointId>,
+    /// See [`weft_life::Output::Exclude`].
+    pub(crate) excluded: BTreeSet<EndpointId>,
     /// A container has ended, and other hosts can't learn that until the disk has stored it.
     pub(crate) refuses_ended: bool,
     pub(crate) catch_ups: CatchUps,
@@ -251,7 +250,7 @@ impl Kernel {
         }
     }
 
-    pub(crate) fn begin_interface_change(&self) -> InterfaceChange<'_> {
+    pub(crate) fn begin_interface_change(&self) -> InterfaceChange {
         self.jobs.begin_interface_change()
     }
 
@@ -598,7 +597,7 @@ impl Worker {
         facts.host_ports = inputs.host_ports;
         facts
             .veths
-            .retain(|veth| !inputs.leaving.contains(&veth.id));
+            .retain(|veth| !inputs.excluded.contains(&veth.id));
         facts
     }
 

@@ -193,7 +193,7 @@ impl Services {
 
     /// Returns all endpoints in the network namespace of this one.
     fn interfaces_of(&self, id: EndpointId) -> BTreeSet<EndpointId> {
-        let others = self.containers.lock().others_in_netns(&id);
+        let others = self.containers.attachments().others_in_netns(&id);
         others
             .iter()
             .map(|other| other.attached.id)
@@ -328,7 +328,11 @@ impl Services {
     }
 
     fn drained_row(&self, view: &View, endpoint: &Endpoint) -> DrainedRow {
-        let attachment = self.containers.lock().find(&Which::Id(endpoint.id)).pop();
+        let attachment = self
+            .containers
+            .attachments()
+            .find(&Which::Id(endpoint.id))
+            .pop();
         let is_still_drained = |e: &Endpoint| e.id == endpoint.id && view.is_draining(e);
         let is_only_backend = view
             .balanced()

@@ -132,7 +132,7 @@ impl Checker {
         first_pause: Duration,
     ) {
         let namespaces: BTreeMap<EndpointId, u64> = {
-            let attachments = self.services.containers.lock();
+            let attachments = self.services.containers.attachments();
             let number =
                 |a: &Attachment| Some((a.attached.id, a.namespace().map(Namespace::number)?));
             attachments.all().filter_map(number).collect()
@@ -202,7 +202,7 @@ impl Checker {
     }
 
     fn is_of_docker(&self, id: EndpointId) -> bool {
-        let attachments = self.services.containers.lock();
+        let attachments = self.services.containers.attachments();
         attachments.get(&id).is_some_and(Attachment::is_of_docker)
     }
 

@@ -443,8 +443,13 @@ impl End {
             .private
             .found(netns, name, &self.view)?;
         let receiver = endpoint_at(&self.view, to);
-        let receiver =
-            receiver.and_then(|endpoint| self.tracer.containers.driver.container(&endpoint.id));
+        let receiver = receiver.and_then(|endpoint| {
+            self.tracer
+                .containers
+                .attachments()
+                .container(&endpoint.id)
+                .map(str::to_owned)
+        });
         Some((network, receiver.is_some_and(|id| ids.contains(&id))))
     }
 

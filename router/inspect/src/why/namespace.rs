@@ -47,7 +47,7 @@ impl Namespace {
         }
 
         let which = Which::Id(endpoint.id);
-        let attachment = tracer.containers.lock().find(&which).pop();
+        let attachment = tracer.containers.attachments().find(&which).pop();
         let gone = |why| Fault::NotAttached {
             why,
             repair: Some(command!("weft detach {}", endpoint.id).to_string()),

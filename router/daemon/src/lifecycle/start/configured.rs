@@ -10,6 +10,7 @@ use anyhow::{Result, anyhow, bail};
 use tokio::sync::mpsc;
 use tracing::warn;
 use weft_core::node::{Command, Reply};
+use weft_host::attach::Owner;
 use weft_host::config::{UpConfig, settings};
 use weft_host::containers::Containers;
 use weft_host::containers::names_inside::NamesInside;
@@ -38,7 +39,7 @@ use super::connected::Network;
 use super::joined::{Joined, log_warnings};
 use super::prepared::Facts;
 use super::{Context, fast_cipher};
-use crate::background::{Origin, Summary};
+use crate::background::Summary;
 use crate::lifecycle::backup::Original;
 use crate::lifecycle::membership;
 use crate::lifecycle::serve::Running;
@@ -206,7 +207,7 @@ impl Configured {
         }
 
         let packets = Packets::new(network.carrier);
-        let containers = Arc::new(Containers::new(self.attachments, self.docker.clone()));
+        let containers = Arc::new(Containers::new(self.attachments));
         self.kernel.set_containers(&containers);
         let docker_api = DockerApi::new(self.core.clone(), containers.clone(), &self.names_inside);
         let multicast = Multicast::new(
@@ -235,6 +236,7 @@ impl Configured {
             counters: Arc::default(),
             entered: Arc::default(),
             docker_api: Arc::new(docker_api),
+            container_owner: Arc::new(Owner::new(self.core.now(), view.clone(), &containers)),
             containers,
             multicast: Arc::new(multicast),
             docker: self.docker,
@@ -255,7 +257,7 @@ impl Configured {
         });
         connect_kubernetes(&daemon, config)?;
 
-        restore_containers(&daemon, config.run_dir.as_path(), &facts, &view).await;
+        restore_containers(&daemon, &config.run_dir, facts.fresh).await;
         log_warnings(&facts.lost_files);
         daemon.own_names.set(network.own_names.causes());
         let found = daemon.kernel.status().warnings.into_iter();
@@ -335,21 +337,9 @@ fn setup(config: &UpConfig, facts: &Facts, vxlan_warning: Option<DaemonWarning>)
 }
 
 /// Brings attachments, names in containers and published ports up to date.
-async fn restore_containers(daemon: &Arc<Daemon>, run_dir: &Path, facts: &Facts, view: &View) {
+async fn restore_containers(daemon: &Arc<Daemon>, run_dir: &Path, is_fresh: bool) {
     let attacher = daemon.attacher();
-    attacher.detach_removed(run_dir).await;
-    attacher.store(daemon.containers.lock().remove_unused_details());
-
-    if facts.origin == Origin::Joined {
-        // Containers that were attached in the previous cluster get new addresses.
-        attacher.update_addresses(view).await;
-    }
-    if facts.fresh {
-        attacher.reattach_all().await;
-    }
-
-    attacher.drop_orphans().await;
-    attacher.drop_vanished().await;
+    attacher.resume(run_dir, is_fresh).await;
     daemon.names_inside.remove_unclaimed().await;
     tokio::spawn(attacher.apply_all_container_routes());
     if let Err(error) = daemon.publisher().serve().await {
