@@ -1,5 +1,7 @@
 //! Gives each part of the daemon the handles that it uses.
 
+use std::sync::Arc;
+
 use weft_host::attach::Attacher;
 use weft_host::docker::Driver;
 use weft_host::policy::commands::Policy;
@@ -75,8 +77,12 @@ impl Daemon {
     }
 
     pub(crate) fn services(&self) -> Services {
+        let docker_api = self.docker_api.clone();
         Services {
-            docker_api: self.docker_api.clone(),
+            own_readers: Arc::new(move || {
+                let docker_api = docker_api.clone();
+                Box::pin(async move { docker_api.readers().await.ok() })
+            }),
             counters: self.counters.clone(),
             entered: self.entered.clone(),
             core: self.core.clone(),

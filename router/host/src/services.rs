@@ -30,7 +30,7 @@ pub struct Services {
     pub host: Arc<Host>,
     pub containers: Arc<Containers>,
     pub publisher: Publisher,
-    pub docker_api: Arc<crate::docker_api::DockerApi>,
+    pub own_readers: proxies::OwnReaders,
     pub counters: Arc<connections::Counters>,
     pub entered: Arc<EnteredConnections>,
 }

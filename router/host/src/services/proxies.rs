@@ -1,7 +1,9 @@
 //! Waits until the proxies that follow a `--docker-api` socket have learnt of a drain.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use weft_model::NodeId;
@@ -15,6 +17,9 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Traefik applies a list up to two seconds after it has read it (`providersThrottleDuration`).
 const APPLY_DELAY: Duration = Duration::from_secs(3);
+
+/// Answers [`Question::Readers`] for this host, if it serves a list.
+pub(super) type OwnReaders = Arc<dyn Fn() -> BoxFuture<'static, Option<Readers>> + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
 #[error("a client of --docker-api on {} has not read the change", hosts.join(", "))]
@@ -69,7 +74,7 @@ impl Services {
         let mut wanted = None;
         loop {
             let answer = if is_here {
-                self.docker_api.readers().await.ok()
+                (self.own_readers)().await
             } else {
                 self.core
                     .ask_with_retry(node, &Question::Readers)
