@@ -235,10 +235,10 @@ pub(crate) enum Inner {
     #[command(name = run::INSIDE)]
     RunInside(run::InsideArgs),
     /// Docker's network driver while no daemon runs, started by systemd.
-    #[command(name = weft_host::docker::COMMAND)]
+    #[command(name = weft_docker::COMMAND)]
     DockerDoor,
     /// Removes weft's networks from Docker, run by packages when they are removed.
-    #[command(name = weft_host::docker::FORGET)]
+    #[command(name = weft_docker::FORGET)]
     DockerForget,
     /// Runs weft on a Kubernetes node, started by the DaemonSet.
     #[command(name = weft_daemonset::COMMAND)]
@@ -261,8 +261,8 @@ impl Inner {
             weft_daemon::background::COMMAND,
             crate::demo::PART,
             run::INSIDE,
-            weft_host::docker::COMMAND,
-            weft_host::docker::FORGET,
+            weft_docker::COMMAND,
+            weft_docker::FORGET,
             weft_daemonset::COMMAND,
             install::CNI_PLUGIN,
             install::PODMAN_DRIVER,

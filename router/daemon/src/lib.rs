@@ -17,11 +17,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use weft_docker::DockerState;
 use weft_host::config::Options;
 use weft_host::containers::Containers;
 use weft_host::containers::names_inside::NamesInside;
 use weft_host::core_thread::Core;
-use weft_host::docker::DockerState;
 use weft_host::multicast::Multicast;
 use weft_host::name_server;
 use weft_host::packets::Packets;
@@ -53,7 +53,7 @@ struct Daemon {
     container_owner: Arc<weft_host::attach::Owner>,
     multicast: Arc<Multicast>,
     docker: Arc<DockerState>,
-    docker_api: Arc<weft_host::docker_api::DockerApi>,
+    docker_api: Arc<weft_docker::api::DockerApi>,
     entered: Arc<weft_host::services::EnteredConnections>,
     counters: Arc<weft_host::services::connections::Counters>,
     names: name_server::NameServerState,

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use weft_docker::Driver;
 use weft_host::attach::Attacher;
-use weft_host::docker::Driver;
 use weft_host::policy::commands::Policy;
 use weft_host::publish::Publisher;
 use weft_host::services::Services;

@@ -2,9 +2,9 @@
 
 pub mod names_inside;
 pub(crate) mod namespaces;
-pub(crate) mod private_names;
-pub(crate) mod project_names;
-pub(crate) mod stops;
+pub mod private_names;
+pub mod project_names;
+pub mod stops;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
@@ -30,10 +30,10 @@ pub struct Containers {
     attachments: watch::Sender<Arc<Attachments>>,
     /// Locked from the selection or check of a published port until the view has its new owner, and
     /// while a port moves to another endpoint.
-    pub(crate) ports: tokio::sync::Mutex<()>,
+    pub ports: tokio::sync::Mutex<()>,
     /// `None` until all containers were checked once.
     pub(crate) ipv4_only: watch::Sender<Option<Ipv4OnlyPorts>>,
-    pub(crate) stops: Stops,
+    pub stops: Stops,
 }
 
 impl Namespaces for Containers {
@@ -71,7 +71,7 @@ impl Containers {
     }
 
     /// Opens the namespace of an endpoint's container. Returns `None` if the container has ended.
-    pub(crate) fn namespace_of(&self, id: EndpointId) -> Option<OwnedFd> {
+    pub fn namespace_of(&self, id: EndpointId) -> Option<OwnedFd> {
         let attachment = self.attachments().find(&Which::Id(id)).pop()?;
         namespaces::open_target(&attachment)
     }
@@ -98,7 +98,7 @@ impl Containers {
     }
 
     /// Returns the endpoints of the container with this id in its engine.
-    pub(crate) fn endpoints_of(&self, container: &str) -> Vec<EndpointId> {
+    pub fn endpoints_of(&self, container: &str) -> Vec<EndpointId> {
         let attachments = self.attachments();
         let all = attachments.all();
         let own = all.filter(|a| a.engine_id().as_deref() == Some(container));

@@ -1,7 +1,7 @@
 //! Queries container engines with their command-line programs.
 
-pub(crate) mod presence;
-pub(crate) mod summary;
+pub mod presence;
+pub mod summary;
 
 use std::collections::BTreeMap;
 use std::process::{Command, Output, Stdio};
@@ -53,21 +53,21 @@ struct State {
 /// The part of a container's configuration that weft reads. Docker and podman have the same fields.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(crate) struct Config {
+pub struct Config {
     /// The beginning of the container's id unless `--hostname` sets it.
-    pub(crate) hostname: String,
+    pub hostname: String,
     image: String,
-    pub(crate) labels: Option<Labels>,
+    pub labels: Option<Labels>,
     /// Such as `80/tcp`.
-    pub(crate) exposed_ports: Option<BTreeMap<String, serde_json::Value>>,
+    pub exposed_ports: Option<BTreeMap<String, serde_json::Value>>,
     /// Absent for `SIGTERM`. Older versions of podman write a number.
-    pub(crate) stop_signal: serde_json::Value,
+    pub stop_signal: serde_json::Value,
     /// Seconds. Negative for no limit.
-    pub(crate) stop_timeout: Option<i64>,
+    pub stop_timeout: Option<i64>,
 }
 
 impl Config {
-    pub(crate) fn details(&self, id: &str, name: &str) -> Details {
+    pub fn details(&self, id: &str, name: &str) -> Details {
         // Engines list each port of a range. Proxies use the lowest one.
         const MAX_EXPOSED: usize = 256;
         let exposed = self.exposed_ports.iter().flat_map(BTreeMap::keys);

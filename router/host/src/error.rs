@@ -20,11 +20,11 @@ impl ApiError {
         })
     }
 
-    pub(crate) fn invalid(cause: impl Display) -> Self {
+    pub fn invalid(cause: impl Display) -> Self {
         Self::new(ErrorKind::Invalid, cause.to_string())
     }
 
-    pub(crate) fn conflict(cause: impl Display) -> Self {
+    pub fn conflict(cause: impl Display) -> Self {
         Self::new(ErrorKind::Conflict, cause.to_string())
     }
 

@@ -2,7 +2,7 @@
 //! the kernel's state.
 //!
 //! ```text
-//! docker, external > attach, services > docker_api, publish, multicast, policy
+//! external > attach, services > publish, multicast, policy
 //!     > containers, reconcile > core_thread > store > warning > config > system
 //! ```
 //!
@@ -21,8 +21,6 @@ pub mod attach;
 pub mod config;
 pub mod containers;
 pub mod core_thread;
-pub mod docker;
-pub mod docker_api;
 pub mod engine;
 pub mod error;
 pub mod esp;

@@ -1,7 +1,7 @@
 //! Publishes ports on this host: keeps listeners and rules up to date, and checks whether ports are
 //! free.
 
-pub(crate) mod admission;
+pub mod admission;
 mod connections;
 mod list;
 mod placeholders;

@@ -15,7 +15,7 @@ pub mod open_files;
 pub mod port_owner;
 pub mod priority;
 pub mod probe;
-pub(crate) mod process;
+pub mod process;
 pub mod saved_text;
 pub mod service_manager;
 pub mod signals;

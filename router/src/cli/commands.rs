@@ -8,7 +8,6 @@ use anyhow::{Context, bail};
 use weft_client::{Client, routes};
 use weft_daemon::background;
 use weft_host::config::{FileConfig, Options};
-use weft_host::docker;
 use weft_host::system::lookup;
 use weft_host::warning::stack::StackWarning;
 use weft_model::control::{PeerRow, Status};
@@ -137,7 +136,7 @@ pub(crate) fn execute_inner(command: &Inner) -> anyhow::Result<ExitCode> {
         Inner::Background => run_daemon(),
         Inner::RunInside(args) => run::inside(args),
         Inner::DemoPart(part) => demo::run_part(part).map(done),
-        Inner::DockerDoor => docker::serve().map(done),
+        Inner::DockerDoor => weft_docker::serve().map(done),
         Inner::DockerForget => install::forget_networks().map(done),
         Inner::KubernetesNode(args) => weft_daemonset::run(args),
         Inner::CniPlugin => Ok(weft_cni::main()),

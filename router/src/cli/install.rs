@@ -12,7 +12,6 @@ use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use weft_daemon::service::{self, openrc, systemd};
 use weft_host::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR};
-use weft_host::docker;
 use weft_host::system::whole_file;
 use weft_model::command;
 
@@ -242,7 +241,7 @@ pub(crate) fn run(args: &InstallArgs) -> anyhow::Result<()> {
 
 /// Removes weft's networks from Docker, and names the containers that lose one.
 pub(super) fn forget_networks() -> anyhow::Result<()> {
-    docker::forget_networks(|docker::Disconnected { network, container }| {
+    weft_docker::forget_networks(|weft_docker::Disconnected { network, container }| {
         // The next daemon restores the interface, until it finds that Docker has dropped it.
         eprintln!(
             "weft: note: disconnected {container}; if you install weft again, wait half a minute \

@@ -63,7 +63,7 @@ impl Daemon {
             Question::Bench(far_end) => Ok(self.bencher().serve(far_end).await?),
             Question::Details { endpoint, offset } => {
                 let view = self.core.current_view().map_err(|error| error.0)?;
-                let part = weft_host::docker_api::details_for_member(
+                let part = weft_docker::api::details_for_member(
                     &view,
                     &self.containers,
                     from,

@@ -30,7 +30,7 @@ use weft_host::services::{connections, declared, health, least_connections, list
 use weft_host::system::deadlines::Deadline;
 use weft_host::system::service_manager;
 use weft_host::system::signals::Signals;
-use weft_host::{docker, lost, multicast, name_server};
+use weft_host::{lost, multicast, name_server};
 use weft_inspect::events::{self, EventKind};
 use weft_inspect::flows::ipfix;
 use weft_kernel::{KernelEvent, Watch};
@@ -139,12 +139,12 @@ pub(super) async fn serve(
         sockets: name_sockets,
     };
 
-    let docker_socket = docker::open_socket(run_config.docker).await;
+    let docker_socket = weft_docker::open_socket(run_config.docker).await;
     let mut tasks = JoinSet::new();
     let control = ControlSocket::new(run_config.run_dir.clone(), control_listener);
     tasks.spawn(control.clone().serve(control_acceptor, daemon.clone()));
     spawn_cluster_tasks(&mut tasks, &daemon, &run_config, group_frames);
-    tasks.spawn(docker::watch(
+    tasks.spawn(weft_docker::watch(
         daemon.docker_driver(),
         run_config.docker,
         docker_socket,

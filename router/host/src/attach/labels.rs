@@ -95,7 +95,7 @@ fn engine_with_labels(attachment: &Attachment) -> Option<Engine> {
 
 impl Attacher {
     /// Stores an attached container's details, with a new revision if they have changed.
-    pub(crate) fn update_details(&self, id: EndpointId, details: Details) -> Arc<Details> {
+    pub fn update_details(&self, id: EndpointId, details: Details) -> Arc<Details> {
         self.change(|life| life.update_details(id, details, Clock::wall()))
     }
 

@@ -83,7 +83,7 @@ impl Attacher {
     }
 
     /// Updates the container's routes to the networks to which it is still attached.
-    pub(crate) async fn apply_container_routes(&self, netns: OwnedFd) {
+    pub async fn apply_container_routes(&self, netns: OwnedFd) {
         let Ok(view) = self.core.current_view() else {
             return;
         };

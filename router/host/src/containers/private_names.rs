@@ -58,7 +58,7 @@ struct Inner {
 
 /// How much of the engine's containers is known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Listing {
+pub enum Listing {
     /// The daemon has just started.
     #[default]
     Pending,
@@ -69,32 +69,32 @@ pub(crate) enum Listing {
 
 /// Container, running or not.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Container {
+pub struct Container {
     /// Inode number of its network namespace while it runs.
-    pub(crate) netns: Option<u64>,
+    pub netns: Option<u64>,
     /// Its names in each of its private networks.
-    pub(crate) networks: BTreeMap<String, BTreeSet<String>>,
+    pub networks: BTreeMap<String, BTreeSet<String>>,
     /// Name in the engine.
-    pub(crate) name: String,
+    pub name: String,
     /// All its names that are valid in DNS.
-    pub(crate) names: BTreeSet<Label>,
+    pub names: BTreeSet<Label>,
     /// Addresses requested with `--ip`.
-    pub(crate) requested_ips: BTreeSet<Ipv4Addr>,
+    pub requested_ips: BTreeSet<Ipv4Addr>,
     /// Whether the container still exists after it has ended, so that it can start again.
-    pub(crate) persists: bool,
+    pub persists: bool,
     /// Networks and names of other containers, for names that exist only in this container
     /// (`--link`), each with the name of the container that it stands for.
-    pub(crate) links: BTreeMap<(String, String), String>,
-    pub(crate) summary: Option<Arc<Summary>>,
+    pub links: BTreeMap<(String, String), String>,
+    pub summary: Option<Arc<Summary>>,
     /// Number of the first inspection since the container started.
-    pub(crate) inspected: u64,
+    pub inspected: u64,
     /// Number of the inspection that found this state.
-    pub(crate) updated: u64,
+    pub updated: u64,
 }
 
 /// Inspection of one or all containers. Names are not resolved before it is dropped, which must
 /// happen once the result is added.
-pub(crate) struct Inspection {
+pub struct Inspection {
     names: Arc<PrivateNames>,
     number: u64,
 }
@@ -154,19 +154,19 @@ impl PrivateNames {
     }
 
     /// Whether this is the namespace of a running container.
-    pub(crate) fn knows(&self, netns: u64) -> bool {
+    pub fn knows(&self, netns: u64) -> bool {
         self.0.borrow().namespaces.contains_key(&netns)
     }
 
     /// Whether an address is kept for a container after it has ended: if the container can start
     /// again, and does not request the address itself.
-    pub(crate) fn keeps_address(&self, id: &str, ip: Ipv4Addr) -> bool {
+    pub fn keeps_address(&self, id: &str, ip: Ipv4Addr) -> bool {
         let inner = self.0.borrow();
         let container = inner.containers.get(id);
         container.is_some_and(|c| c.persists && !c.requested_ips.contains(&ip))
     }
 
-    pub(crate) fn names_of(&self, id: &str) -> BTreeSet<Label> {
+    pub fn names_of(&self, id: &str) -> BTreeSet<Label> {
         let inner = self.0.borrow();
         let found = inner.containers.get(id);
         found
@@ -175,7 +175,7 @@ impl PrivateNames {
     }
 
     /// Returns the id of the container with this name in the engine.
-    pub(crate) fn called(&self, name: &str) -> Option<String> {
+    pub fn called(&self, name: &str) -> Option<String> {
         let inner = self.0.borrow();
         let mut all = inner.containers.iter();
         let found = all.find(|(_, container)| container.name == name);
@@ -188,40 +188,40 @@ impl PrivateNames {
         inner.projects.of(inner.namespaces.get(&netns)?)
     }
 
-    pub(crate) fn summary_of(&self, id: &str) -> Option<Arc<Summary>> {
+    pub fn summary_of(&self, id: &str) -> Option<Arc<Summary>> {
         self.0.borrow().containers.get(id)?.summary.clone()
     }
 
     /// Returns the running container in this namespace.
-    pub(crate) fn summary_at(&self, netns: u64) -> Option<Arc<Summary>> {
+    pub fn summary_at(&self, netns: u64) -> Option<Arc<Summary>> {
         let id = self.0.borrow().namespaces.get(&netns)?.clone();
         self.summary_of(&id)
     }
 
-    pub(crate) fn summaries(&self) -> Vec<Arc<Summary>> {
+    pub fn summaries(&self) -> Vec<Arc<Summary>> {
         let inner = self.0.borrow();
         let containers = inner.containers.values();
         containers.filter_map(|c| c.summary.clone()).collect()
     }
 
-    pub(crate) fn listing(&self) -> Listing {
+    pub fn listing(&self) -> Listing {
         self.0.borrow().listing
     }
 
-    pub(crate) fn changes(&self) -> watch::Receiver<impl Send + Sync + use<>> {
+    pub fn changes(&self) -> watch::Receiver<impl Send + Sync + use<>> {
         self.0.subscribe()
     }
 
-    pub(crate) fn with_projects<T>(&self, read: impl FnOnce(&ProjectNames) -> T) -> T {
+    pub fn with_projects<T>(&self, read: impl FnOnce(&ProjectNames) -> T) -> T {
         read(&self.0.borrow().projects)
     }
 
     /// Must be called before the first inspection.
-    pub(crate) fn restore(&self, stored: BTreeMap<String, Remembered>) {
+    pub fn restore(&self, stored: BTreeMap<String, Remembered>) {
         self.0.send_modify(|inner| inner.projects.restore(stored));
     }
 
-    pub(crate) fn set_held<'a>(&self, held: impl Iterator<Item = &'a HeldProject>) {
+    pub fn set_held<'a>(&self, held: impl Iterator<Item = &'a HeldProject>) {
         self.0.send_modify(|inner| {
             let held: Vec<&HeldProject> = held.collect();
             let with_homes = held.iter().filter(|project| !project.is_released);
@@ -235,13 +235,13 @@ impl PrivateNames {
     }
 
     /// Adds names that a project has on other hosts.
-    pub(crate) fn remember(&self, project: &str, names: &BTreeSet<String>) {
+    pub fn remember(&self, project: &str, names: &BTreeSet<String>) {
         self.0
             .send_if_modified(|inner| inner.projects.remember(project, names));
     }
 
     /// Removes the containers that the engine's list lacks. `inspection` preceded the list.
-    pub(crate) fn complete_listing(&self, listed: &BTreeSet<&str>, inspection: &Inspection) {
+    pub fn complete_listing(&self, listed: &BTreeSet<&str>, inspection: &Inspection) {
         let gone: Vec<String> = {
             let inner = self.0.borrow();
             let known = inner.containers.iter();
@@ -271,7 +271,7 @@ impl PrivateNames {
     }
 
     /// Must be called before the engine is queried.
-    pub(crate) fn begin_inspection(self: &Arc<Self>) -> Inspection {
+    pub fn begin_inspection(self: &Arc<Self>) -> Inspection {
         let mut number = 0;
         self.0.send_modify(|inner| {
             inner.last += 1;
@@ -286,7 +286,7 @@ impl PrivateNames {
 
     /// Adds or replaces a container. Inspections may end in any order, so the result of an earlier
     /// one is ignored.
-    pub(crate) fn add(&self, id: &str, mut container: Container, inspection: &Inspection) {
+    pub fn add(&self, id: &str, mut container: Container, inspection: &Inspection) {
         self.0.send_modify(|inner| {
             let known = inner.containers.get(id);
             let is_outdated = known.is_some_and(|known| known.updated > inspection.number);
@@ -321,7 +321,7 @@ impl PrivateNames {
     }
 
     /// Removes the namespace of a container that has ended. The container keeps its names.
-    pub(crate) fn stopped(&self, id: &str) {
+    pub fn stopped(&self, id: &str) {
         self.0.send_modify(|inner| {
             let container = inner.containers.get_mut(id);
             if let Some(netns) = container.and_then(|container| container.netns.take()) {
@@ -333,7 +333,7 @@ impl PrivateNames {
     /// Removes a container that the engine has removed. For running containers, its names remain
     /// private: it may be about to be replaced, and until then, the names must not resolve to
     /// another container in the cluster.
-    pub(crate) fn remove(&self, id: &str) {
+    pub fn remove(&self, id: &str) {
         self.0.send_modify(|inner| {
             let last = inner.last;
             if !inner.pending.is_empty() {
@@ -374,7 +374,7 @@ impl PrivateNames {
     }
 
     /// Stops waiting for inspections, because no engine runs.
-    pub(crate) fn expect_nothing(&self) {
+    pub fn expect_nothing(&self) {
         self.0.send_if_modified(|inner| {
             let has_changed = inner.listing != Listing::Away || !inner.awaited.is_empty();
             inner.awaited.clear();
@@ -509,7 +509,7 @@ impl Inner {
 }
 
 /// Returns the inode number of the network namespace at a path.
-pub(crate) fn netns_at(path: &str) -> Option<u64> {
+pub fn netns_at(path: &str) -> Option<u64> {
     let path = weft_kernel::visible_netns_path(path.as_ref());
     std::fs::metadata(path).ok().map(|found| found.ino())
 }

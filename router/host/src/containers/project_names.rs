@@ -18,7 +18,7 @@ const MAX_NAMES: usize = 1024;
 
 /// The part of a client that is stored, so that it outlasts the daemon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Remembered {
+pub struct Remembered {
     /// [`Summary::started`].
     pub(crate) started: String,
     pub(crate) names: BTreeSet<String>,
@@ -31,7 +31,7 @@ struct Client {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct ProjectNames {
+pub struct ProjectNames {
     /// Running containers by id.
     clients: BTreeMap<String, Client>,
     /// From the previous daemon, by the id of a container that is not inspected yet.
@@ -41,7 +41,7 @@ pub(crate) struct ProjectNames {
     /// The held projects, each with the names in its file.
     held: BTreeMap<String, BTreeSet<String>>,
     /// The names that held projects have for the cluster's networks.
-    pub(crate) networks: BTreeMap<NetworkName, String>,
+    pub networks: BTreeMap<NetworkName, String>,
 }
 
 impl ProjectNames {
@@ -68,12 +68,12 @@ impl ProjectNames {
     }
 
     /// Projects with a running container in one of weft's networks.
-    pub(crate) fn projects(&self) -> BTreeSet<String> {
+    pub fn projects(&self) -> BTreeSet<String> {
         let clients = self.clients.values();
         clients.map(|client| client.project.name.clone()).collect()
     }
 
-    pub(crate) fn remembered(&self) -> BTreeMap<String, Remembered> {
+    pub fn remembered(&self) -> BTreeMap<String, Remembered> {
         let clients = self.clients.iter().map(|(id, client)| {
             let started = client.started.clone();
             let names = client.project.names.clone();

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use weft_model::EndpointId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum StopCause {
+pub enum StopCause {
     /// The engine has sent the container its stop signal.
     Signal,
     /// `weft compose` is about to end the container.
@@ -19,16 +19,16 @@ pub(crate) enum StopCause {
 
 /// The end of a mark, unless the container starts again or is removed before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Until {
+pub enum Until {
     Time(Instant),
     EndOfProcess(u32),
 }
 
 #[derive(Default)]
-pub(crate) struct Stops(watch::Sender<BTreeMap<(EndpointId, StopCause), Until>>);
+pub struct Stops(watch::Sender<BTreeMap<(EndpointId, StopCause), Until>>);
 
 impl Stops {
-    pub(crate) fn mark(&self, id: EndpointId, cause: StopCause, until: Until) {
+    pub fn mark(&self, id: EndpointId, cause: StopCause, until: Until) {
         self.0
             .send_if_modified(|marks| marks.insert((id, cause), until).is_none());
     }
@@ -42,7 +42,7 @@ impl Stops {
     }
 
     /// Removes the marks that `is_ended` accepts.
-    pub(crate) fn end(&self, is_ended: impl Fn(EndpointId, StopCause, Until) -> bool) {
+    pub fn end(&self, is_ended: impl Fn(EndpointId, StopCause, Until) -> bool) {
         self.0.send_if_modified(|marks| {
             let before = marks.len();
             marks.retain(|(id, cause), until| !is_ended(*id, *cause, *until));
@@ -50,7 +50,7 @@ impl Stops {
         });
     }
 
-    pub(crate) fn marked(&self) -> BTreeSet<EndpointId> {
+    pub fn marked(&self) -> BTreeSet<EndpointId> {
         self.0.borrow().keys().map(|(id, _)| *id).collect()
     }
 

@@ -97,10 +97,7 @@ impl Passes {
     }
 
     /// Like [`Self::next`], but a pass is also due if `event` returns `Some`.
-    pub(crate) async fn next_or(
-        &mut self,
-        event: impl Future<Output = Option<()>>,
-    ) -> Option<Arc<View>> {
+    pub async fn next_or(&mut self, event: impl Future<Output = Option<()>>) -> Option<Arc<View>> {
         if self.has_begun {
             let deadline = self.end_pass();
             rest(self.pause).await;

@@ -31,7 +31,7 @@ const LISTENING: &str = "00010000";
 /// Returns the possible sockets of the engine. Leaves out links to podman's socket, which the
 /// package podman-docker creates: podman has its own network driver, and each connection would
 /// start its service.
-pub(crate) fn sockets() -> impl Iterator<Item = &'static Path> {
+pub fn sockets() -> impl Iterator<Item = &'static Path> {
     let sockets = SOCKETS.into_iter().map(Path::new);
     sockets.filter(|socket| {
         let real = fs::canonicalize(socket).unwrap_or_default();
@@ -41,7 +41,7 @@ pub(crate) fn sockets() -> impl Iterator<Item = &'static Path> {
 
 /// Whether this host's engine needs the network driver, now or when it starts. An engine in another
 /// network namespace can't use the driver's interfaces.
-pub(crate) fn needs_driver(wanted: DockerUse) -> bool {
+pub fn needs_driver(wanted: DockerUse) -> bool {
     if sockets().any(|socket| inode(socket).is_some()) {
         return true;
     }
@@ -66,7 +66,7 @@ pub(crate) async fn is_stopped() -> bool {
 }
 
 /// Whether an engine accepts connections, or will do so when it is ready.
-pub(crate) fn is_served(socket: &Path) -> bool {
+pub fn is_served(socket: &Path) -> bool {
     inode(socket).is_some_and(is_accepted)
 }
 

@@ -16,78 +16,78 @@ pub(crate) const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
 /// Label with a hash of the service's settings.
 const CONFIG_HASH_LABEL: &str = "com.docker.compose.config-hash";
 /// Length of the shortened id that engines add to a container's names.
-pub(crate) const SHORT_ID: usize = 12;
+pub const SHORT_ID: usize = 12;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Summary {
-    pub(crate) details: Details,
-    pub(crate) state: ServiceState,
+pub struct Summary {
+    pub details: Details,
+    pub state: ServiceState,
     /// Also set if a start has failed, although the state stays [`ServiceState::Created`].
-    pub(crate) exit_code: i32,
+    pub exit_code: i32,
     /// Time of the last start, as the engine writes it.
-    pub(crate) started: String,
+    pub started: String,
     /// Name of the first network, `host`, or `container:ID`.
-    pub(crate) network_mode: String,
+    pub network_mode: String,
     /// By the network's name in Docker.
-    pub(crate) networks: BTreeMap<String, Membership>,
+    pub networks: BTreeMap<String, Membership>,
     /// Ports to publish. `None` if the engine derives them from the image.
-    pub(crate) requested_ports: Option<BTreeSet<RequestedPort>>,
+    pub requested_ports: Option<BTreeSet<RequestedPort>>,
     /// The engine's default address applies to one of the ports to publish.
-    pub(crate) has_port_without_address: bool,
+    pub has_port_without_address: bool,
     /// Ports that the engine itself publishes.
-    pub(crate) published: BTreeSet<ContainerPorts>,
+    pub published: BTreeSet<ContainerPorts>,
     /// Where it stores data on this host.
-    pub(crate) data: Vec<DataMount>,
+    pub data: Vec<DataMount>,
     /// Paths of the host that it has mounted and that end in `.sock`.
-    pub(crate) sockets: Vec<String>,
+    pub sockets: Vec<String>,
     /// The engine removes it when it stops.
-    pub(crate) is_temporary: bool,
+    pub is_temporary: bool,
     /// It has exited, and the engine will start it again.
-    pub(crate) is_restarting: bool,
+    pub is_restarting: bool,
     /// It runs in one of weft's networks, but weft has no endpoint for it, as after `weft reset`.
-    pub(crate) lacks_endpoint: bool,
+    pub lacks_endpoint: bool,
     /// As the image or the user has written it. Empty for `SIGTERM`.
-    pub(crate) stop_signal: String,
+    pub stop_signal: String,
     /// Time from that signal until the engine kills the container.
-    pub(crate) stop_timeout: Duration,
+    pub stop_timeout: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DataMount {
+pub struct DataMount {
     /// Directory of the host.
-    pub(crate) path: String,
+    pub path: String,
     /// Name of the volume; `None` for a bind.
-    pub(crate) volume: Option<String>,
+    pub volume: Option<String>,
 }
 
 impl DataMount {
     /// Whether a new container of its service would get it again.
-    pub(crate) fn is_lasting(&self) -> bool {
+    pub fn is_lasting(&self) -> bool {
         !self.volume.as_deref().is_some_and(is_anonymous)
     }
 }
 
 /// A container in one of the engine's networks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Membership {
-    pub(crate) network_id: String,
-    pub(crate) is_on_weft: bool,
-    pub(crate) ip: Option<Ipv4Addr>,
-    pub(crate) prefix_len: u8,
-    pub(crate) ip6: Option<Ipv6Addr>,
+pub struct Membership {
+    pub network_id: String,
+    pub is_on_weft: bool,
+    pub ip: Option<Ipv4Addr>,
+    pub prefix_len: u8,
+    pub ip6: Option<Ipv6Addr>,
     /// Its names there, as by [`query_name`].
-    pub(crate) names: BTreeSet<String>,
+    pub names: BTreeSet<String>,
     /// The names of linked containers, by their aliases as by [`query_name`].
-    pub(crate) links: BTreeMap<String, String>,
+    pub links: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct RequestedPort {
-    pub(crate) proto: Proto,
+pub struct RequestedPort {
+    pub proto: Proto,
     /// Port of the container.
-    pub(crate) target: u16,
+    pub target: u16,
     /// First port of the host; 0 for any.
-    pub(crate) port: u16,
+    pub port: u16,
 }
 
 impl Summary {
@@ -95,16 +95,16 @@ impl Summary {
         self.details.labels.get(key).map(String::as_str)
     }
 
-    pub(crate) fn project(&self) -> Option<&str> {
+    pub fn project(&self) -> Option<&str> {
         self.label(PROJECT_LABEL)
     }
 
-    pub(crate) fn service(&self) -> Option<&str> {
+    pub fn service(&self) -> Option<&str> {
         self.label(COMPOSE_SERVICE_LABEL)
     }
 
     /// Returns the services of its project that it depends on, each with the condition.
-    pub(crate) fn dependencies(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
+    pub fn dependencies(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
         let entries = self
             .label(DEPENDS_ON_LABEL)
             .unwrap_or_default()
@@ -116,19 +116,19 @@ impl Summary {
     }
 
     /// Whether Compose recreates it. `hashes` are those of its project's file, by service.
-    pub(crate) fn is_outdated(&self, hashes: &BTreeMap<String, String>) -> bool {
+    pub fn is_outdated(&self, hashes: &BTreeMap<String, String>) -> bool {
         let wanted = self.service().and_then(|service| hashes.get(service));
         wanted.is_some_and(|hash| self.label(CONFIG_HASH_LABEL) != Some(hash))
     }
 
-    pub(crate) fn has_ever_started(&self) -> bool {
+    pub fn has_ever_started(&self) -> bool {
         // The engine writes Go's zero time.
         !self.started.starts_with("0001-")
     }
 
     /// Whether the engine has disconnected it from the network that it was created in, as it does
     /// when weft is uninstalled.
-    pub(crate) fn has_left_its_network(&self) -> bool {
+    pub fn has_left_its_network(&self) -> bool {
         let mode = self.network_mode.as_str();
         let is_network =
             self.parent().is_none() && !["", "default", "host", "none"].contains(&mode);
@@ -139,37 +139,37 @@ impl Summary {
             && joined.all(|(name, network)| name != mode && network.network_id != mode)
     }
 
-    pub(crate) fn is_replicated(&self) -> bool {
+    pub fn is_replicated(&self) -> bool {
         self.label(REPLICATED_LABEL) == Some("true")
     }
 
-    pub(crate) fn is_one_off(&self) -> bool {
+    pub fn is_one_off(&self) -> bool {
         self.label(ONE_OFF_LABEL) == Some("True")
     }
 
     /// Returns the id or name of the container whose network namespace it shares.
-    pub(crate) fn parent(&self) -> Option<&str> {
+    pub fn parent(&self) -> Option<&str> {
         self.network_mode.strip_prefix("container:")
     }
 
     /// Whether `reference` is its id or name.
-    pub(crate) fn is(&self, reference: &str) -> bool {
+    pub fn is(&self, reference: &str) -> bool {
         self.details.id == reference || self.details.name == reference
     }
 
-    pub(crate) fn on_weft(&self) -> impl Iterator<Item = &Membership> {
+    pub fn on_weft(&self) -> impl Iterator<Item = &Membership> {
         self.networks.values().filter(|member| member.is_on_weft)
     }
 
     /// Returns its names in weft's networks that a container of another project may have too.
-    pub(crate) fn ambiguous_names(&self) -> impl Iterator<Item = &String> {
+    pub fn ambiguous_names(&self) -> impl Iterator<Item = &String> {
         let project = self.project().unwrap_or_default();
         let names = self.on_weft().flat_map(|member| &member.names);
         names.filter(move |name| is_ambiguous(project, name))
     }
 
     /// Result of the engine's health check; `None` while the container is ready.
-    pub(crate) fn condition(&self) -> Option<Condition> {
+    pub fn condition(&self) -> Option<Condition> {
         match self.state {
             ServiceState::Starting => Some(Condition::Starting),
             ServiceState::Unhealthy | ServiceState::Paused => Some(Condition::Failing),
@@ -180,7 +180,7 @@ impl Summary {
 
 /// Whether a container of another project may have this name too. That is not so for ids, and for
 /// the names that Compose generates, such as `shop-db-1`.
-pub(crate) fn is_ambiguous(project: &str, name: &str) -> bool {
+pub fn is_ambiguous(project: &str, name: &str) -> bool {
     let is_id = name.len() == SHORT_ID && name.bytes().all(|b| b.is_ascii_hexdigit());
     let rest = name.strip_prefix(&query_name(project));
     let is_generated = rest.is_some_and(|rest| {

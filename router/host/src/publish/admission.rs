@@ -18,7 +18,7 @@ use crate::error::ApiError;
 
 /// The program that starts a container, as far as it binds the container's ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Starter {
+pub enum Starter {
     /// It binds no ports.
     Plain,
     /// A CNI runtime. If it is podman, its monitor keeps the ports while it sets up a container's
@@ -29,7 +29,7 @@ pub(crate) enum Starter {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AdmissionError {
+pub enum AdmissionError {
     #[error(transparent)]
     Unreadable(#[from] PortError),
     #[error(transparent)]
@@ -44,11 +44,11 @@ pub(crate) enum AdmissionError {
 }
 
 impl AdmissionError {
-    pub(crate) fn is_undecided(&self) -> bool {
+    pub fn is_undecided(&self) -> bool {
         matches!(self, Self::Rejected(Rejection::Undecided(_)))
     }
 
-    pub(crate) fn into_api(self) -> ApiError {
+    pub fn into_api(self) -> ApiError {
         match self {
             Self::Unreadable(_) | Self::Rejected(Rejection::Forbidden(_)) => {
                 ApiError::invalid(self)
@@ -61,7 +61,7 @@ impl AdmissionError {
 impl Publisher {
     /// Checks a container whose names are known. If another one is just starting with the same
     /// port, both may be replicas, so the table decides later.
-    pub(crate) async fn admit(
+    pub async fn admit(
         &self,
         names: &[Label],
         labels: &BTreeMap<String, String>,
@@ -75,7 +75,7 @@ impl Publisher {
     }
 
     /// Checks the ports in these labels. `names`: `None` if the engine will report them later.
-    pub(crate) async fn try_ports(
+    pub async fn try_ports(
         &self,
         view: &View,
         names: Option<&[Label]>,

@@ -171,7 +171,7 @@ impl PortServer {
     }
 
     /// Returns why a placeholder could not be bound to a single port. A program is not identified.
-    pub(crate) fn obstacle(&self, port: Published) -> Option<Obstacle> {
+    pub fn obstacle(&self, port: Published) -> Option<Obstacle> {
         // A port that is not published here can't conflict.
         if !self.options.allowed.has(port.span()) || !port.addr.is_none_or(is_here) {
             return None;

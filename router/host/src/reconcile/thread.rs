@@ -74,7 +74,7 @@ pub struct LocalInputs {
     /// Address of Docker's default bridge.
     pub docker_bridge: Option<Ipv4Addr>,
     /// Pairs of endpoints of one container, if it has got a second address at a restart.
-    pub(crate) second_endpoints: BTreeSet<(EndpointId, EndpointId)>,
+    pub second_endpoints: BTreeSet<(EndpointId, EndpointId)>,
     /// The host's resolvers, without weft's name server.
     pub resolvers: Vec<IpAddr>,
     pub publishing: Publishing,

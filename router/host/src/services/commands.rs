@@ -79,7 +79,7 @@ impl Services {
     }
 
     /// Creates a network that may cover these subnets, because the host is about to give them up.
-    pub(crate) async fn create_network_over(
+    pub async fn create_network_over(
         &self,
         spec: NetworkSpec,
         leaving: &[ipnet::IpNet],

@@ -21,7 +21,7 @@ use crate::containers::{Containers, Ipv4OnlyPorts};
 use crate::system::in_netns::run_in_netns;
 use crate::system::listeners::listening;
 use replicas::Watch;
-pub(crate) use replicas::reachable_ports;
+pub use replicas::reachable_ports;
 
 /// Most servers open their sockets soon after the start.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);

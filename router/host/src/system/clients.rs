@@ -20,7 +20,7 @@ const WARNING_QUOTA: Quota = Quota::one_per(Duration::from_secs(60), 1);
 /// Extension of each request with the client's process id. It is 0 for a process that the daemon
 /// can't see.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ClientPid(pub(crate) i32);
+pub struct ClientPid(pub i32);
 
 /// How a socket treats its clients.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +51,7 @@ impl Clients {
 
     /// Admits every user who can open the socket. A request ends when its client stops sending, so
     /// that clients which have left don't occupy slots.
-    pub(crate) const fn for_all_users(self) -> Self {
+    pub const fn for_all_users(self) -> Self {
         Self {
             is_for_all_users: true,
             ..self
@@ -59,7 +59,7 @@ impl Clients {
     }
 
     /// Keeps one container from taking all slots.
-    pub(crate) const fn with_netns_limit(self, limit: usize) -> Self {
+    pub const fn with_netns_limit(self, limit: usize) -> Self {
         Self {
             netns_limit: Some(limit),
             ..self
@@ -67,7 +67,7 @@ impl Clients {
     }
 
     /// Closes each connection after the first answer.
-    pub(crate) const fn with_one_request_each(self) -> Self {
+    pub const fn with_one_request_each(self) -> Self {
         Self {
             keep_alive: false,
             ..self
@@ -145,7 +145,7 @@ impl Clients {
 
     /// Whether the client is root. The socket's mode already ensures this, unless somebody has
     /// changed it.
-    pub(crate) fn admits(self, stream: &UnixStream) -> bool {
+    pub fn admits(self, stream: &UnixStream) -> bool {
         let own = nix::unistd::geteuid().as_raw();
         let is_root = stream
             .peer_cred()

@@ -39,7 +39,7 @@ pub fn stored() -> Vec<(String, Result<OwnedFd>)> {
 }
 
 /// Returns the listener of socket activation (`Accept=no`).
-pub(crate) fn listener() -> Result<UnixListener> {
+pub fn listener() -> Result<UnixListener> {
     let mut listed = sd_notify::listen_fds()?;
     let number = listed.next().context("no socket was passed")?;
     own(number).map(Into::into)

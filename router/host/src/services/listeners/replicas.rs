@@ -55,7 +55,7 @@ pub(super) fn watches(
 }
 
 /// Returns the ports on which other containers can reach one of a container's `sockets`.
-pub(crate) fn reachable_ports(
+pub fn reachable_ports(
     sockets: &[SocketAddr],
     endpoint: &Endpoint,
     plan: &AddressPlan,

@@ -1,0 +1,267 @@
+//! Finds out which network provides a container's default route and publishes its ports: the one
+//! with the highest `gw-priority`, and among equals the first in `docker run` or in the Compose
+//! file. By themselves, engines prefer the network with more gateways, or else the first by name.
+
+use std::collections::BTreeMap;
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use serde::Deserialize;
+use serde_json::json;
+use tracing::debug;
+use weft_host::containers::private_names::netns_at;
+use weft_model::objects::{COMPOSE_SERVICE_LABEL, Target};
+use weft_model::{Label, NetworkName};
+
+use super::candidate::Candidate;
+use super::engine::encoded;
+use super::inspected::Joined;
+use super::messages::EndpointRequest;
+use super::state::{NetworkRole, Networks, Role};
+use super::{Driver, ports};
+
+/// Timeout for listing containers. An engine answers while it starts a container, but not while it
+/// is starting itself.
+const LIST_TIMEOUT: Duration = Duration::from_millis(300);
+/// The same for a container with ports. Without the list, a busy host would admit two containers
+/// with the same port.
+const LIST_TIMEOUT_FOR_PORTS: Duration = Duration::from_secs(5);
+
+/// How long to wait for inspections that tell starting containers apart.
+const INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Network that provides a container's default route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DefaultRoute {
+    /// weft's network, for IPv4 and IPv6. Engines prefer it to networks with a gateway for only one
+    /// of them.
+    Weft,
+    /// Unknown, so the engine chooses by the networks' names.
+    Unknown,
+    /// Another network.
+    Other,
+}
+
+/// Container in the engine's list. Unlike the details of a container, an engine returns the list
+/// without taking a lock.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Listed {
+    id: String,
+    names: Vec<String>,
+    labels: Option<BTreeMap<String, String>>,
+    host_config: HostConfig,
+    network_settings: NetworkSettings,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct HostConfig {
+    network_mode: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct NetworkSettings {
+    networks: Option<BTreeMap<String, Option<Joined>>>,
+}
+
+impl Listed {
+    /// `known` returns the role and id of a network by its name or id.
+    fn default_route<'a>(&self, known: impl Fn(&str) -> Option<&'a NetworkRole>) -> DefaultRoute {
+        let first = match self.host_config.network_mode.as_str() {
+            "default" => "bridge",
+            name => name,
+        };
+
+        let networks = self.network_settings.networks.iter().flatten();
+        let networks: Vec<_> = networks
+            .filter_map(|(name, joined)| {
+                let priority = joined.as_ref().map_or(0, |joined| joined.gw_priority);
+                Some((known(name)?, priority))
+            })
+            .collect();
+        let with_gateway = networks
+            .iter()
+            .filter(|(network, _)| matches!(network.role, Role::Weft | Role::External));
+        let highest = with_gateway.map(|(_, priority)| *priority).max();
+        let joined = networks
+            .iter()
+            .filter(|(_, priority)| Some(*priority) == highest);
+        let joined: Vec<_> = joined.map(|(network, _)| *network).collect();
+
+        let first = known(first);
+        // The container may have left its first network.
+        let is_in_first = first.is_some_and(|first| joined.contains(&first));
+        match first {
+            Some(first) if first.role == Role::Weft && is_in_first => DefaultRoute::Weft,
+            _ if joined.iter().any(|network| network.role == Role::External) => DefaultRoute::Other,
+            Some(_) => DefaultRoute::Weft,
+            None => DefaultRoute::Unknown,
+        }
+    }
+}
+
+impl Driver {
+    /// The request doesn't contain the container. A running one is recognised by its namespace, and
+    /// one that is starting must be among those that are not running yet.
+    pub(super) async fn default_route(&self, request: &EndpointRequest) -> DefaultRoute {
+        let netns = netns_at(&request.sandbox_key);
+        let is_running = netns.is_some_and(|netns| self.private.knows(netns));
+        if !is_running {
+            let mut starting = self.starting_for(request, LIST_TIMEOUT).await;
+            if self.common_route(&starting) == Some(DefaultRoute::Unknown) {
+                self.wait_for_inspections(&starting).await;
+                self.keep_with_same_ports(&mut starting, request);
+            }
+            if let Some(route) = self.common_route(&starting) {
+                return route;
+            }
+        }
+
+        match self.has_other_default_route(request).await {
+            Some(true) => DefaultRoute::Other,
+            Some(false) => DefaultRoute::Weft,
+            None => DefaultRoute::Unknown,
+        }
+    }
+
+    /// Returns the route that all of these containers need; `None` without containers.
+    fn common_route(&self, containers: &[Listed]) -> Option<DefaultRoute> {
+        let networks = self.state.networks();
+        let known = |name: &str| networks.role(name);
+        let mut routes = containers.iter().map(|listed| listed.default_route(known));
+        let first = routes.next()?;
+        if routes.all(|route| route == first) {
+            Some(first)
+        } else {
+            Some(DefaultRoute::Unknown)
+        }
+    }
+
+    /// Returns the containers that a request may be for. Empty if the engine doesn't answer.
+    async fn starting_for(&self, request: &EndpointRequest, timeout: Duration) -> Vec<Listed> {
+        let starting = self.starting(timeout, |_, id| id == request.network).await;
+        let mut starting = starting.unwrap_or_default();
+        self.keep_with_same_ports(&mut starting, request);
+        starting
+    }
+
+    /// Removes the containers that are known to publish other ports than those in the request.
+    fn keep_with_same_ports(&self, containers: &mut Vec<Listed>, request: &EndpointRequest) {
+        let Some(requested) = ports::as_requested(&request.options) else {
+            return;
+        };
+        containers.retain(|listed| {
+            let summary = self.private.summary_of(&listed.id);
+            let own = summary.as_ref().and_then(|s| s.requested_ports.as_ref());
+            own.is_none_or(|own| *own == requested)
+        });
+    }
+
+    /// Waits until at most one of these containers is not inspected. The engine may not answer for
+    /// the one that it is starting.
+    async fn wait_for_inspections(&self, containers: &[Listed]) {
+        let mut changes = self.private.changes();
+        let is_unknown = |listed: &&Listed| self.private.summary_of(&listed.id).is_none();
+        let inspected = async {
+            while containers.iter().filter(is_unknown).count() > 1 {
+                let _ = changes.changed().await;
+            }
+        };
+        let _ = tokio::time::timeout(INSPECTION_TIMEOUT, inspected).await;
+    }
+
+    /// Returns the names by id of the containers in this network that may be starting, or `None` if
+    /// the engine doesn't answer.
+    pub(super) async fn starting_in(
+        &self,
+        network: &NetworkName,
+    ) -> Option<BTreeMap<String, String>> {
+        let starting = self
+            .starting(LIST_TIMEOUT, |networks, id| {
+                networks
+                    .get(id)
+                    .is_some_and(|known| known.network == *network)
+            })
+            .await?;
+        let named = starting.into_iter().map(|listed| {
+            // Links add names such as `/web/db`.
+            let mut names = listed.names.iter().map(|name| name.trim_start_matches('/'));
+            let name = names.find(|name| !name.contains('/')).unwrap_or_default();
+            (listed.id, name.to_owned())
+        });
+        Some(named.collect())
+    }
+
+    /// Returns the containers that a request may be for. Empty if the engine doesn't answer.
+    pub(super) async fn candidates(&self, request: &EndpointRequest) -> Vec<Candidate> {
+        let starting = self
+            .starting_for(request, LIST_TIMEOUT_FOR_PORTS)
+            .await
+            .into_iter();
+        let names = starting.map(|listed| {
+            let labels = listed.labels.unwrap_or_default();
+            let service = labels.get(COMPOSE_SERVICE_LABEL).map(String::as_str);
+            let own = listed.names.iter().map(|name| name.trim_start_matches('/'));
+            let mut names = self.private.names_of(&listed.id);
+            names.extend(own.chain(service).flat_map(Label::near));
+            Candidate {
+                id: listed.id,
+                names: names.into_iter().collect(),
+                labels,
+            }
+        });
+        names.collect()
+    }
+
+    /// Returns the containers that may be starting in the networks selected by id, or `None` if the
+    /// engine doesn't answer.
+    async fn starting(
+        &self,
+        timeout: Duration,
+        is_selected: impl Fn(&Networks, &str) -> bool,
+    ) -> Option<Vec<Listed>> {
+        let list = async {
+            let engine = self.state.engine.lock().await.clone();
+            let engine = engine.context("no engine is running")?;
+            // With hundreds of running containers, a complete list would slow down each start.
+            let filters = encoded(&json!({"status": ["created", "restarting", "exited"]}));
+            engine
+                .get(&format!("/containers/json?all=true&filters={filters}"))
+                .await
+        };
+        let listed: Result<Result<Vec<Listed>>, _> = tokio::time::timeout(timeout, list).await;
+        let listed = listed.unwrap_or_else(|late| Err(late.into()));
+        let mut listed = listed
+            .inspect_err(|error| debug!(%error, "can't list Docker's containers"))
+            .ok()?;
+
+        let networks = self.state.networks();
+        let is_selected = |name: &String| {
+            let network = networks.role(name);
+            network.is_some_and(|network| is_selected(&networks, &network.id))
+        };
+        listed.retain(|listed| {
+            let mut networks = listed
+                .network_settings
+                .networks
+                .iter()
+                .flat_map(BTreeMap::keys);
+            networks.any(is_selected)
+        });
+        Some(listed)
+    }
+
+    /// Returns `None` if the container has no namespace yet.
+    async fn has_other_default_route(&self, request: &EndpointRequest) -> Option<bool> {
+        let target = Target::Netns(request.sandbox_key.clone());
+        let plan = self.core.current_view().ok()?.plan;
+        let check = tokio::task::spawn_blocking(move || {
+            let netns = weft_kernel::open_netns(&target).ok()?;
+            weft_kernel::has_other_default_route(netns.as_fd(), &plan).ok()
+        });
+        check.await.ok()?
+    }
+}

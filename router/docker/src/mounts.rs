@@ -1,0 +1,57 @@
+//! Decides which mounts of a container hold its data.
+
+use std::path::Path;
+
+use weft_compose::mounts::is_data_directory;
+use weft_host::engine::summary::DataMount;
+
+use super::inspected::Mount;
+
+/// Blocks.
+pub(super) fn with_data(mounts: Vec<Mount>, project: &Path) -> Vec<DataMount> {
+    let writable = mounts.into_iter().filter(|mount| mount.is_writable);
+    let found = writable.filter_map(|mount| {
+        let volume = match mount.r#type.as_str() {
+            "volume" => Some(mount.name),
+            "bind" if is_data_directory(mount.source.as_ref(), project) => None,
+            _ => return None,
+        };
+        Some(DataMount {
+            path: mount.source,
+            volume,
+        })
+    });
+    found.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_writable_volumes_and_directories_hold_data() {
+        for (kind, source, is_writable, has_data) in [
+            ("volume", "/var/lib/docker/volumes/db/_data", true, true),
+            ("bind", "/srv/immich/postgres", true, true),
+            ("bind", "/srv/immich/postgres", false, false),
+            ("bind", "/etc/compose/shop/data", true, true),
+            ("bind", "/etc/ssl", true, false),
+            ("bind", "/usr/share/zoneinfo", true, false),
+            ("bind", "/usr/local/mysql/data", true, true),
+            ("bind", "/run/media/ann/disk/postgres", true, true),
+            ("bind", "/var", true, true),
+            ("bind", "/bin/sh", true, false),
+            ("bind", "/var/run/docker.sock", true, false),
+            ("tmpfs", "", true, false),
+        ] {
+            let mounts = json!([{"Type": kind, "Source": source, "RW": is_writable}]);
+            let found = with_data(
+                serde_json::from_value(mounts).unwrap(),
+                "/etc/compose/shop".as_ref(),
+            );
+            assert_eq!(!found.is_empty(), has_data, "{source}");
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! Compose projects.
+//!
+//! | file | content |
+//! |---|---|
+//! | `announce.rs`, `parts.rs` | tells the other hosts which services this host has |
+//! | `claims.rs` | agrees on new homes with the other hosts |
+//! | `hold.rs` | keeps a project's networks on weft, or takes them back to bridges |
+//! | `release.rs` | decides which networks go back to bridges |
+//! | `blocks.rs` | addresses for a project's networks and containers |
+//! | `moving.rs`, `order.rs` | stops and starts containers around a change of their networks |
+//! | `snapshot.rs` | undoes a move that has failed |
+
+mod announce;
+mod blocks;
+mod claims;
+mod hold;
+mod moving;
+mod order;
+mod parts;
+mod release;
+mod snapshot;
+
+use weft_compose::state::project_state;
+use weft_host::error::ApiError;
+use weft_model::compose::ProjectState;
+
+use super::Driver;
+
+impl Driver {
+    /// Returns the projects whose networks this host keeps on weft.
+    pub fn held_projects(&self) -> Vec<String> {
+        self.state.projects().held().keys().cloned().collect()
+    }
+
+    pub fn project_state(&self, project: &str) -> Result<ProjectState, ApiError> {
+        let view = self.core.current_view()?;
+        let is_held = self.state.projects().held().contains_key(project);
+        Ok(project_state(&view, project, is_held))
+    }
+}
