@@ -17,14 +17,15 @@ impl Life {
     /// Returns a record with the names and labels that were last sent to the core.
     pub fn endpoint(&self, id: &EndpointId) -> Result<Endpoint, CommandError> {
         let record = self.record(id)?;
-        let described = self
-            .entries
-            .get(id)
-            .and_then(|entry| entry.description.as_ref());
-        Ok(Endpoint {
-            ip: record.ip,
-            ..described.unwrap_or(record).clone()
-        })
+        let entry = self.entries.get(id);
+        let described = entry.and_then(|entry| entry.description.as_ref());
+        let mut endpoint = described.unwrap_or(record).clone();
+
+        // Docker configures the address that it was given. A repair changes it afterwards.
+        if entry.is_none_or(|entry| entry.phase != Phase::Reserved) {
+            endpoint.ip = record.ip;
+        }
+        Ok(endpoint)
     }
 
     pub(super) fn record(&self, id: &EndpointId) -> Result<&Endpoint, CommandError> {

@@ -8,6 +8,7 @@ use rand::rngs::SmallRng;
 use weft_model::objects::{AttachRequest, Endpoint, Engine, Target, Which, default_network};
 use weft_model::{EndpointId, Label};
 
+use super::Violation;
 use super::world::World;
 use crate::{Action, Namespace, Place, Reply, Request};
 
@@ -97,7 +98,14 @@ impl World {
                     self.submit(nth, Request::Detach(id));
                 }
             }
-            (_, Some(Reply::Reserved(endpoint))) => self.join(nth, endpoint.id),
+            (_, Some(Reply::Reserved(endpoint))) => {
+                let has_address = self
+                    .life
+                    .endpoint(&endpoint.id)
+                    .is_ok_and(|known| known.ip == endpoint.ip);
+                self.expect(has_address, Violation::StatesDisagree);
+                self.join(nth, endpoint.id);
+            }
             (Request::Join { id, .. }, Some(_))
                 if self.containers[nth].endpoint == Some((id, false)) =>
             {
