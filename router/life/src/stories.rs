@@ -20,6 +20,7 @@ enum Violation {
     InterfaceBeforeRules,
     TwoChangesInOneNamespace,
     NotOneAnswer,
+    Overtaken,
     NeverQuiet,
     StatesDisagree,
     StoppedHasNames,

@@ -2,7 +2,7 @@
 //! then, so each plan has a condition.
 
 use weft_core::node::CommandError;
-use weft_model::objects::{PUBLISH_LABEL, Which};
+use weft_model::objects::PUBLISH_LABEL;
 use weft_model::{EndpointId, ErrorKind};
 
 use super::Life;
@@ -23,9 +23,7 @@ impl Life {
         let mut busy = Busy::of(self.jobs.values());
         for (id, request) in std::mem::take(&mut self.waiting) {
             let claims = self.claims(&request);
-            if busy.blocks(&claims)
-                || matches!(&request, Request::Find(which) if self.is_attaching(which))
-            {
+            if busy.blocks(&claims) || self.must_follow(&request) {
                 // Later requests must not overtake it.
                 busy.add(&claims);
                 self.waiting.push((id, request));
@@ -73,24 +71,24 @@ impl Life {
         )
     }
 
-    fn is_attaching(&self, which: &Which) -> bool {
+    /// Keeps a `Find` and a matching `Attach` in their order. Only earlier requests are waiting.
+    fn must_follow(&self, request: &Request) -> bool {
         let running = self
             .jobs
             .values()
             .filter_map(|job| Some((job.claims.endpoint, job.request.as_ref()?)));
         let waiting = self.waiting.iter().map(|(_, request)| (None, request));
-        running.chain(waiting).any(|(id, request)| {
-            let Request::Attach { request, .. } = request else {
-                return false;
-            };
-            is_selected(
-                which,
-                id,
-                &request.target,
-                &request.ifname,
-                request.container_id.as_deref(),
-            )
-        })
+
+        running
+            .chain(waiting)
+            .any(|(id, earlier)| match (earlier, request) {
+                (Request::Attach { request, .. }, Request::Find(which))
+                | (Request::Find(which), Request::Attach { request, .. }) => {
+                    let key = request.container_id.as_deref();
+                    is_selected(which, id, &request.target, &request.ifname, key)
+                }
+                _ => false,
+            })
     }
 
     fn plan(&self, request: &Request) -> Plan {

@@ -171,9 +171,23 @@ impl World {
             let is_first = self.answered.insert(job);
             self.expect(is_first, Violation::NotOneAnswer);
             if let Some((nth, request)) = self.requests.remove(&job) {
+                self.check_order(job, nth, &request);
                 self.on_answer(nth, request, answer.ok());
             }
         }
+    }
+
+    /// Checks that no earlier request of the other kind is still open for the same interface.
+    fn check_order(&mut self, job: JobId, nth: usize, answered: &Request) {
+        let mut earlier = self.requests.range(..job).map(|(_, open)| open);
+        let has_overtaken = earlier.any(|(other, open)| match (open, answered) {
+            (Request::Attach { request, .. }, Request::Find(_))
+            | (Request::Find(_), Request::Attach { request, .. }) => {
+                *other == nth && request.ifname == "eth0"
+            }
+            _ => false,
+        });
+        self.expect(!has_overtaken, Violation::Overtaken);
     }
 
     pub(super) fn submit(&mut self, nth: usize, request: Request) {
