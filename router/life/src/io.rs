@@ -100,8 +100,7 @@ pub enum Action {
         network: NetworkName,
         ip: Option<Ipv4Addr>,
     },
-    /// Replaces the record's names and labels, and waits for their rules. It does not wait for a
-    /// disk that lags.
+    /// Replaces the record's names and labels. Fails instead of waiting for a disk that lags.
     Describe(Endpoint),
     /// Removes the record, and frees its address.
     Release(EndpointId),

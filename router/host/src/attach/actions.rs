@@ -84,14 +84,12 @@ impl Attacher {
         });
 
         fallible(async move {
-            let in_force = async {
-                stored.await?;
-                self.kernel.apply().await.map_err(ApiError::internal)
-            };
             tokio::select! {
-                result = in_force => result,
-                () = self.disk.lagging() => Err(ApiError::internal("the disk is slow or full")),
+            result = stored => drop(result?),
+            () = self.disk.lagging() => return Err(ApiError::internal("the disk lags")),
             }
+            self.kernel.trigger();
+            Ok(())
         })
     }
 

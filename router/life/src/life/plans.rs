@@ -202,8 +202,9 @@ pub(super) fn describe(endpoint: Endpoint) -> Vec<Step> {
     let has_ports = endpoint.labels.contains_key(PUBLISH_LABEL);
     let mut steps = vec![Step::Describe(endpoint)];
     if has_ports {
-        steps.extend([report(Action::OpenPorts), report(Action::AwaitRules)]);
+        steps.push(report(Action::OpenPorts));
     }
+    steps.push(report(Action::AwaitRules));
     steps
 }
 
