@@ -18,7 +18,7 @@ use super::{Attacher, blocking, veth_spec};
 use crate::containers::namespaces;
 use crate::error::ApiError;
 
-type Work = BoxFuture<'static, Result<Outcome, ApiError>>;
+pub(super) type Work = BoxFuture<'static, Result<Outcome, ApiError>>;
 
 fn fallible(work: impl Future<Output = Result<(), ApiError>> + Send + 'static) -> Work {
     work.map_ok(|()| Outcome::Done).boxed()

@@ -12,10 +12,11 @@ use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tracing::debug;
 use weft_core::node::CommandError;
 use weft_kernel::WeftNetns;
-use weft_life::{Action, JobId, Life, Output, Reply, Request};
+use weft_life::{Action, JobId, Life, Outcome, Output, Reply, Request};
 use weft_model::view::View;
 use weft_model::{EndpointId, Now};
 
+use super::actions::Work;
 use super::ended_connections::EndedConnections;
 use super::{Attacher, blocking};
 use crate::containers::Containers;
@@ -29,6 +30,8 @@ const MAX_INTERFACE_CHANGES: usize = 64;
 /// The state machine of this host's containers, and the resources of its jobs.
 pub struct Owner {
     state: Mutex<State>,
+    /// Results of actions that the machine has not got yet.
+    results: Mutex<Vec<(JobId, Result<Outcome, CommandError>)>>,
     deadline: watch::Sender<Option<Now>>,
     pub(super) interface_gone: watch::Sender<()>,
     pub(super) interface_slots: Semaphore,
@@ -56,6 +59,7 @@ impl Owner {
                 life,
                 jobs: BTreeMap::new(),
             }),
+            results: Mutex::default(),
             deadline: watch::Sender::default(),
             interface_gone: watch::Sender::default(),
             interface_slots: Semaphore::new(MAX_INTERFACE_CHANGES),
@@ -165,11 +169,7 @@ impl Attacher {
 
                 let interrupt = || jobs.entry(job).or_default().interrupt.clone();
                 let work = self.clone().begin_action(action, interrupt);
-                let attacher = self.clone();
-                tokio::spawn(async move {
-                    let result = work.await.map_err(|error| error.0);
-                    attacher.change(|life| life.on_outcome(job, result));
-                });
+                tokio::spawn(self.clone().finish_action(job, work));
             }
 
             Output::Answer(job, answer) => {
@@ -184,6 +184,22 @@ impl Attacher {
                     );
                 }
             }
+        }
+    }
+
+    async fn finish_action(self, job: JobId, work: Work) {
+        let result = work.await.map_err(|error| error.0);
+        self.owner.results.lock().push((job, result));
+
+        // Each input looks at all containers, so actions that end together share one.
+        tokio::task::yield_now().await;
+        let results = std::mem::take(&mut *self.owner.results.lock());
+        if !results.is_empty() {
+            self.change(|life| {
+                for (job, result) in results {
+                    life.on_outcome(job, result);
+                }
+            });
         }
     }
 
