@@ -11,9 +11,10 @@ mod requests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use weft_core::node::CommandError;
 use weft_core::store::Batch;
 use weft_model::view::View;
-use weft_model::{EndpointId, Now};
+use weft_model::{EndpointId, ErrorKind, Now};
 
 use crate::{Action, Attachments, JobId, Output, Reply, Request};
 use entry::Entry;
@@ -28,6 +29,8 @@ enum Mode {
     /// Repairs wait for the first list of interfaces.
     Resuming,
     Active,
+    /// The daemon is stopping, and has settled. Requests are refused.
+    Closed,
 }
 
 /// The owner of this host's containers.
@@ -100,7 +103,8 @@ impl Life {
         self.begin(job, vec![attempt(Action::RemoveOtherInterfaces(known))]);
     }
 
-    /// Ends the repairs, because the daemon is stopping.
+    /// Ends the repairs, because the daemon is stopping. Once a later [`Request::Settle`] is
+    /// answered, no job begins any more.
     pub fn close(&mut self) {
         self.mode = Mode::Passive;
     }
@@ -116,6 +120,13 @@ impl Life {
     pub fn submit(&mut self, request: Request) -> JobId {
         let id = self.next_job();
         match request {
+            _ if self.mode == Mode::Closed => {
+                let error = CommandError {
+                    kind: ErrorKind::Unavailable,
+                    text: "the daemon is stopping; try again once it is up".to_owned(),
+                };
+                self.outputs.push(Output::Answer(id, Err(error)));
+            }
             Request::Settle => self.settling.push(id),
             request => self.waiting.push((id, request)),
         }
@@ -129,15 +140,7 @@ impl Life {
         self.list_interfaces();
         self.begin_repairs();
         self.interrupt_waits();
-
-        let is_idle = self.waiting.is_empty() && self.listed.is_none();
-        if is_idle && self.jobs.values().all(Job::waits_for_docker) {
-            let answers = self
-                .settling
-                .drain(..)
-                .map(|id| Output::Answer(id, Ok(Reply::Done)));
-            self.outputs.extend(answers);
-        }
+        self.answer_settled();
 
         // Actions and callers rely on the new state, so it comes first.
         let mut outputs = self.changes_of_state();
@@ -152,6 +155,22 @@ impl Life {
             [entry.expires, entry.retry_at, listing]
         });
         times.flatten().filter(|time| *time > self.now).min()
+    }
+
+    fn answer_settled(&mut self) {
+        let is_idle = self.waiting.is_empty()
+            && self.listed.is_none()
+            && self.jobs.values().all(Job::waits_for_docker);
+        if !is_idle {
+            return;
+        }
+
+        for id in self.settling.drain(..) {
+            self.outputs.push(Output::Answer(id, Ok(Reply::Done)));
+            if self.mode == Mode::Passive {
+                self.mode = Mode::Closed;
+            }
+        }
     }
 
     fn changes_of_state(&mut self) -> Vec<Output> {

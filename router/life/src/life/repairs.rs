@@ -37,7 +37,7 @@ impl Life {
     }
 
     pub(super) fn list_interfaces(&mut self) {
-        if self.mode == Mode::Passive || self.listed.is_some() {
+        if matches!(self.mode, Mode::Passive | Mode::Closed) || self.listed.is_some() {
             return;
         }
         if self.next_listing <= self.now {

@@ -131,6 +131,7 @@ impl World {
         }
         self.finish_actions();
         self.check_end();
+        self.check_close();
         self.violations
     }
 
@@ -351,6 +352,19 @@ impl World {
             }
         }
         self.check_names_after_inspection();
+    }
+
+    /// `weft down` removes all interfaces, which must not detach the containers.
+    fn check_close(&mut self) {
+        self.input(|world| world.life.close());
+        self.interfaces.clear();
+        self.input(|world| world.life.doubt_interfaces());
+        self.submit(0, Request::Settle);
+        for id in self.rows.clone().ids() {
+            self.submit(0, Request::Detach(id));
+        }
+        self.expect(self.pending.is_empty(), Violation::NeverQuiet);
+        self.expect(self.requests.is_empty(), Violation::NotOneAnswer);
     }
 
     /// The daemon inspects the containers of `weft attach` again at its start, and every few minutes.
