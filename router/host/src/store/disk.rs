@@ -173,7 +173,7 @@ impl Disk {
     }
 
     /// Whether a row has waited for longer than a working disk takes.
-    pub fn lags(&self) -> bool {
+    pub(crate) fn lags(&self) -> bool {
         self.shared
             .oldest
             .borrow()
@@ -181,7 +181,7 @@ impl Disk {
     }
 
     /// Waits until the disk [lags](Self::lags).
-    pub async fn lagging(&self) {
+    pub(crate) async fn lagging(&self) {
         let mut oldest = self.shared.oldest.subscribe();
         while !self.lags() {
             let since = *oldest.borrow_and_update();
@@ -204,7 +204,7 @@ impl Disk {
     }
 
     /// Returns the error because of which nothing can be written at the moment.
-    pub fn refusal(&self) -> Option<DaemonWarning> {
+    pub(crate) fn refusal(&self) -> Option<DaemonWarning> {
         if self.lags() && stalled_writes(WRITE_TIMEOUT).contains(&self.path) {
             return Some(stalled(&self.path));
         }

@@ -28,7 +28,7 @@ struct Entry {
 pub struct Deadline(Arc<Entry>);
 
 impl Deadline {
-    pub fn of_write(file: &Path) -> Self {
+    pub(crate) fn of_write(file: &Path) -> Self {
         Self::new(Work::Write(file.to_owned()))
     }
 
@@ -91,7 +91,7 @@ pub fn late_loop(by: Duration) -> Option<LateLoop> {
 
 /// Returns the files whose write has lasted longer than `limit`, the oldest write first. A writer
 /// that waits for a processor says nothing about its disk, and is left out.
-pub fn stalled_writes(limit: Duration) -> Vec<PathBuf> {
+pub(crate) fn stalled_writes(limit: Duration) -> Vec<PathBuf> {
     overdue(limit)
         .iter()
         .filter(|entry| Thread::read(entry.thread).is_none_or(|t| t.state != State::Runnable))
