@@ -28,7 +28,7 @@ run_step() {
     echo "$name $result $((SECONDS - start)) $passed $failed" >>"$work/results"
     remember "$name" "$result"
     [[ $result == ok ]] || report_failure "$log"
-    grep -E '^(note: not checked|size: )' "$log"
+    grep -E '^(note: not checked|size: |coverage: )' "$log"
     echo "[$(clock "$SECONDS")] $name: $result"
 }
 
