@@ -4,6 +4,14 @@
 //! Each plugin translates the runtime's input into a request to this host's daemon, and the
 //! response into the runtime's format. The plugins keep no state, change no network interface, and
 //! leave every decision to the daemon.
+//!
+//! * `ADD` waits up to ten seconds for the daemon, because the runtime may start first at boot. So
+//!   does podman's driver.
+//! * `DEL` works while the daemon is stopped. The next daemon then completes the removal.
+//! * `GC` removes containers that the runtime no longer lists.
+//! * `STATUS` fails if the daemon is not running, or if the network does not exist or has no free
+//!   address.
+//! * Runtimes call `STATUS` and `GC` only if `cniVersions` lists 1.1.0.
 
 #![forbid(unsafe_code)]
 

@@ -18,6 +18,16 @@
 //! The predecessor keeps the descriptors until `up`. If the connection breaks before that, because
 //! the successor failed or was killed, it starts again with them. If the successor hangs, it is
 //! killed first, because it would keep the state directory locked.
+//!
+//! A successor hangs if it has not begun to read packets after five seconds, not counting time in
+//! which it needs a processor or the disk. After `up`, the predecessor remains only for connections
+//! that pass through it: those of the host's own programs to published ports, and those with a
+//! PROXY protocol header.
+//!
+//! The new daemon checks each inherited descriptor before it uses it: for the TAP interface, its
+//! name, type and namespace; for a socket, its address and namespace. It replaces descriptors that
+//! do not match. It does not set the MAC address of an inherited TAP interface, because even
+//! setting the same address makes the kernel delete the neighbour entries.
 
 mod channel;
 mod handing;

@@ -1,5 +1,7 @@
 //! The containers of this host that are about to stop. Each mark ends by itself, so that a command
 //! that fails leaves no replica without clients.
+//!
+//! Other hosts see a mark as a drain with the reason `stopping`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;

@@ -2,6 +2,9 @@
 //!
 //! This causes a warning, but no failover: the other gateway may be blocked at another port, and a
 //! client must not be able to move a target's traffic by trying a port.
+//!
+//! A gateway tries the ports that its clients use, each at most once in 30 s. If a port does not
+//! answer, it tries the port through the target's other gateways, and warns if it answers there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -2,6 +2,10 @@
 //!
 //! Only a probe that the target has answered before can make it fail. The ports that clients
 //! request are candidates for such probes, so a client that tries a closed port changes nothing.
+//!
+//! A gateway probes a target once a second, if the target has several gateways or addresses. It
+//! ends the TCP handshake before the server's program sees it. Until it knows a port, it uses ping.
+//! After repeated failures, it waits ever longer before it uses the target again, up to 30 s.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;

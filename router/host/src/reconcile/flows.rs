@@ -1,6 +1,25 @@
 //! Removes connection tracking entries that lead to backends which no longer exist
 //! ([`weft_lb::CurrentRules`]), and those of connections that policies no longer allow. Notifies
 //! the ends of these connections, and of the connections with endpoints that have ended.
+//!
+//! Connection tracking keeps forwarding packets to the backend that got the first packet. weft
+//! deletes a connection from the table if its backend is gone, and a UDP flow also if its backend
+//! is not selected and no drain waits for it (`lb/src/stale.rs`). The next UDP datagram is then
+//! balanced again, and the next packet of a TCP connection is answered with a reset.
+//!
+//! For a minute after a host goes down, its endpoints are *awaited*
+//! (`core/src/node/peers/outages.rs`). Names and policies still include them, and their connections
+//! stay until another backend can take over (`lb/src/destinations.rs`). A host remembers up to
+//! 65,536 ended connections per peer. When the peer returns, the host resets their servers
+//! (`host/src/reconcile/flows/notifier.rs`).
+//!
+//! * A restart of the daemon begins the minute again, and forgets the ended connections. The server
+//!   then gets a reset only if its client is a container that still runs.
+//! * A host that hears no other host counts only its own backends as ready.
+//! * If the hosts of all backends fail together, weft may notice one failure first, and then resets
+//!   that host's connections.
+//! * A host that returns is `silent` until it has confirmed that it has routes for the replies. In
+//!   large clusters it gets new connections at once.
 
 pub(super) mod departures;
 mod half_open;

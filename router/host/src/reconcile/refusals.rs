@@ -3,6 +3,10 @@
 //! rules before its clients repeat their SYN.
 //!
 //! The thread polls, because a notification would need netfilter's modules for logging.
+//!
+//! News of a closed port comes too late for some connections. So while a backend has an
+//! alternative, the rules drop its reset for a SYN (`lb/src/retry.rs`). The repeated SYN is a new
+//! connection for all filters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};

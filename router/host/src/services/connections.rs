@@ -1,5 +1,9 @@
 //! Numbers of connections per backend. The host that balances a connection counts it as sent, and the
 //! backend's host counts it as open.
+//!
+//! For least connections, each host asks the backends' hosts for their open sockets. It then puts a
+//! finite list of turns before the round robin, so stale counts do bounded harm. Counts are never
+//! records.
 
 mod open;
 mod report;

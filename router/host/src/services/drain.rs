@@ -4,6 +4,10 @@
 //! ```text
 //! endpoint's label --> gossip --> rules of every live host --> each confirms --> connections end
 //! ```
+//!
+//! A member confirms when it has received the records and updated its rules
+//! (`core/src/node/cluster/requests.rs`). So a drain waits for the actual change, not for a fixed
+//! time.
 
 mod chosen;
 mod open;

@@ -1,4 +1,10 @@
 //! Health checks: each host checks its own containers, and reports changes to the cluster.
+//!
+//! When the result changes, the host writes it into the label `weft.health` of the endpoint, such
+//! as `web=failing@1766230000:port 80: connection refused`. Every version of weft keeps labels, so
+//! older nodes pass the result on. In the same label, `ipv4-only` removes the container's IPv6
+//! address from DNS, and `*=draining@…` removes a container from all services. On a host's own
+//! endpoint, it does so for all containers of the host.
 
 mod check;
 pub mod engine;

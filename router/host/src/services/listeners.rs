@@ -1,5 +1,8 @@
 //! Reads the listening sockets of this host's containers, and reports what clients must know of them.
 //! The kernel does not announce new sockets, so the reading is repeated.
+//!
+//! The report is `starting` until the first socket opens, and `closed=80,443` for balanced ports
+//! without one.
 
 mod families;
 mod replicas;

@@ -5,6 +5,15 @@
 //! each host:        sockets --ends--> pairs --meter--> report      (only while it is asked)
 //! the asking host:  all reports and the view --boxes, arrows--> map
 //! ```
+//!
+//! The first `Question::Map` starts a meter on a host, which reads the counters of all sockets
+//! every two seconds, or less often if that takes over 2 % of the time. It compares each socket
+//! with its own earlier counters, and learns the last counters of short connections from the
+//! kernel's notifications. It stops 15 s after the last question.
+//!
+//! Both ends report a connection. `arrows.rs` counts the client's end, which knows the service or
+//! published port that was used. It counts the server's end only if no client's row covers it, as
+//! for outside clients and missing hosts.
 
 mod access;
 mod arrows;

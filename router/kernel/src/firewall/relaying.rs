@@ -1,5 +1,10 @@
 //! Decides which published ports pass their IPv6 clients through the daemon. These clients meet the
 //! real rules for incoming traffic, as with Docker's proxy, so weft need not know their verdict.
+//!
+//! For incoming IPv6 traffic, weft follows both outcomes of each unknown condition. If they agree,
+//! and list at most 1,024 ranges, it copies the verdict. Otherwise it relays the port. If it can't,
+//! it copies lists of any length, treats ipsets as empty and rate limits as not reached, and skips
+//! other unknown rules.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

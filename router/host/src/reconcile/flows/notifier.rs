@@ -7,6 +7,26 @@
 //! a flow is deleted --> probe its local ends; if the server's host is down, reset the server later
 //! a host returns --> find the local ends --> probe
 //! ```
+//!
+//! An endpoint has ended when it leaves the view, changes its address, or is stopped
+//! (`departures.rs`). Each host then searches its own side for established TCP connections with
+//! that address: in the sockets of its containers and of the host, and in connection tracking
+//! (`local_ends.rs`). So it needs nothing from the ended container, whose namespace may be gone.
+//! Endpoints that end during a search, or during the pause after it, share the next search. The
+//! pause lasts twenty times as long as the search, and at most 2 s.
+//!
+//! A second later, the host sends each end that it has found a segment outside the window. The
+//! answer reveals the sequence number. If the address is still unused, the host resets the end, and
+//! repeats this until the end confirms it (`kernel/src/linux/container/half_open.rs`). These
+//! segments bypass the policies of weft's namespace. If the address is in use again, the answer
+//! travels there as usual, and the new endpoint resets only the connections that it does not know.
+//! The same goes for the address that a stopped container keeps: the container can run again before
+//! other hosts learn that. The answer of a server outside would not arrive, so the old client's
+//! host resets it in any case.
+//!
+//! The machines of an ended LAN are found in connection tracking, by their subnet and the gateway
+//! that they came through. Outside targets are different, because their connections can continue
+//! through another gateway (`host/src/reconcile/external_rules.rs`).
 
 use std::io;
 use std::net::Ipv4Addr;
