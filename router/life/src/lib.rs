@@ -1,17 +1,5 @@
 //! The life of one host's containers, as a state machine without I/O, clock or locks.
 //!
-//! ```text
-//!        command, CNI, podman --> Connecting <--- its engine starts it ---+
-//!                                   |    ^                                |
-//!                                   v    | new address, weft up           |
-//!  Reserved --> Starting --------> Running ------> Stopping ------> Stopped
-//!   ^    ^                                                                |
-//!   |    +------------------------ Docker starts it ----------------------+
-//!  Docker
-//!
-//!  each phase --> Leaving --> (gone)
-//! ```
-//!
 //! A container has a *record* in the cluster, a *row* on this host's disk (its [`Attachment`]), and
 //! an interface. Only a *job* creates or removes these. A job follows a plan (`life/plans.rs`), for
 //! a [`Request`] or for a repair. Jobs for different endpoints and namespaces run concurrently.

@@ -15,7 +15,7 @@ pub(super) const START_TIMEOUT: Duration = Duration::from_secs(600);
 /// Delays before a repair is repeated.
 const RETRIES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
-/// See the drawing in the crate's documentation.
+/// See the drawing in `docs/internals/architecture.md`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Phase {
     /// Docker has the address, but no interface yet.
