@@ -24,7 +24,7 @@ use weft_host::containers::Containers;
 use weft_host::core_thread::Core;
 use weft_host::error::ApiError;
 use weft_host::reconcile::thread::Kernel;
-use weft_kernel::{Host, TcpFlow, WeftNetns, tcp_flows, tcp_flows_here};
+use weft_kernel::{Host, TcpFlow, TcpProgress, WeftNetns, tcp_flows, tcp_flows_here};
 use weft_model::flows::{FlowRow, Party};
 use weft_model::host::Tracked;
 use weft_model::objects::Endpoint;
@@ -100,10 +100,12 @@ impl Flows {
 
     /// TCP connections, by both ends on this host.
     pub async fn connections(&self) -> Result<Vec<TcpFlow>, ApiError> {
-        Ok(self.readable_connections().await?.0)
+        let (mut flows, _) = self.readable_connections().await?;
+        flows.retain(|flow| flow.progress != TcpProgress::Hanging);
+        Ok(flows)
     }
 
-    /// Also returns the number of containers whose connections can't be read.
+    /// Also returns the attempts that hang, and the number of containers that can't be read.
     async fn readable_connections(&self) -> Result<(Vec<TcpFlow>, usize), ApiError> {
         let containers = self.container_namespaces();
         let host = self.host.clone();
@@ -316,6 +318,7 @@ fn external_ends(all: &Addresses, netns: &WeftNetns) -> Vec<TcpFlow> {
                 received: one.sent.bytes,
                 rtt: Duration::ZERO,
                 retransmits: 0,
+                progress: TcpProgress::Normal,
             });
         }
     });
@@ -404,6 +407,7 @@ mod tests {
             received: 2000,
             rtt: Duration::from_micros(500),
             retransmits: 1,
+            progress: TcpProgress::Normal,
         }
     }
 

@@ -429,6 +429,7 @@ mod tests {
             received: 1,
             rtt: Duration::ZERO,
             retransmits: 0,
+            progress: weft_kernel::TcpProgress::Normal,
         };
         let twin = view.plan.v6(ip(12));
         let tcp = [

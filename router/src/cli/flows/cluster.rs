@@ -147,6 +147,7 @@ fn figures(arrow: &Arrow) -> [String; 7] {
     let shown = |figure: Option<String>| figure.filter(|_| has_passed).unwrap_or("-".to_owned());
     let state = match arrow.state {
         ArrowState::Refused => format!("refused ({})", arrow.attempts),
+        ArrowState::Failing if arrow.attempts == 0 => "failing".to_owned(),
         ArrowState::Failing => format!("failing ({})", arrow.attempts),
         ArrowState::NoRule => "no rule".to_owned(),
         ArrowState::Allowed if arrow.proto == Proto::Tcp && arrow.attempts > 0 => {

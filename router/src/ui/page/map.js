@@ -142,7 +142,7 @@ function arrowDetails(arrow, isNamed) {
     ['From hosts', hosts(arrow.from_hosts, arrow.client.kind === 'clients' ? 'outside' : 'unknown')],
     ['To hosts', hosts(arrow.to_hosts, arrow.server.kind === 'servers' ? 'outside' : 'unknown')],
     arrow.through.length > 0 && [arrow.server.kind === 'servers' ? 'Addresses' : 'Through', arrow.through.join(', ')],
-    isBad(arrow) && ['Attempts', arrow.attempts.toLocaleString('en')],
+    isBad(arrow) && arrow.attempts > 0 && ['Attempts', arrow.attempts.toLocaleString('en')],
     isTcp && arrow.attempts > 0 && ['Failed attempts', arrow.attempts.toLocaleString('en')],
     (!isBad(arrow) || arrow.open > 0) && ['Open', `${arrow.open.toLocaleString('en')}${hasRates ? `, and ${arrow.new_per_sec} new/s` : ''}`],
     hasRates && ['Sent', `${octets(arrow.sent_per_sec)}/s`],
@@ -150,7 +150,7 @@ function arrowDetails(arrow, isNamed) {
     isTcp && ['Round trip', arrow.rtt_ms === null ? 'unknown' : milliseconds(arrow.rtt_ms)],
     isTcp && ['Retransmitted', count(arrow.retransmits, 'segment')],
   ];
-  const failure = arrow.state === 'failing' ? 'The attempts get no connection. ' : '';
+  const failure = arrow.state === 'failing' && (arrow.attempts > 0 ? 'The attempts get no connection. ' : 'The server does not answer. ');
   return el('li', { 'data-key': `${arrow.from} ${arrow.to} ${arrow.port} ${arrow.proto} ${arrow.state}`, class: 'arrow' },
     isNamed && el('h3', {}, `${fullName(arrow.client)} → ${fullName(arrow.server)}`),
     el('p', { class: `verdict ${kind}` }, told(kind, el('b', {}, `${word}: port ${portWords(arrow.port, 1, arrow.proto)}`)), el('span', {}, failure, sentence(arrow.reason))),

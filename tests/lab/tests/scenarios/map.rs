@@ -210,6 +210,72 @@ fn an_attempt_at_a_closed_port_is_not_blamed_on_a_later_policy() {
 }
 
 #[test]
+fn refused_hanging_and_stuck_connections_fail() {
+    let lab = Lab::new("map-failing");
+    let [h1, h2] = lab.pair();
+    let [refused, hanging, stuck, idle] =
+        ["refused", "hanging", "stuck", "idle"].map(|name| h1.serve(name, &[]));
+    let db = h2.serve("db", &[]);
+    let to = format!("{}:80", db.ip());
+    lab.wait("it answers", 20, || idle.ask("tcp", &to).is_ok());
+
+    let _idle = idle.spawn_tool(&h1, "idle", &["crowd", &to, "1"]);
+    let sending = format!(
+        "while printf x; do sleep 0.2; done | busybox nc {} 84",
+        db.ip()
+    );
+    let _server = db.spawn(
+        &h2,
+        "sink",
+        &["sh", "-c", "sleep 600 | busybox nc -l -p 84"],
+    );
+    let _stuck = stuck.spawn(
+        &h1,
+        "stuck",
+        &["sh", "-c", &format!("while sleep 0.2; do {sending}; done")],
+    );
+    let arrow = |client: &str, port: u16, state: &str| {
+        format!("containers:{client} > containers:db {port}/tcp {state}")
+    };
+    wait_for(
+        &lab,
+        &h1,
+        [
+            &arrow("idle", 80, "allowed"),
+            &arrow("stuck", 84, "allowed"),
+        ],
+    );
+
+    let rules = "table inet test { chain input { type filter hook input priority 0; tcp dport 83-84 drop; }; }";
+    db.run(&["nft", rules]).ok();
+    let _hanging = hanging.spawn(
+        &h1,
+        "hanging",
+        &["busybox", "nc", &db.ip().to_string(), "83"],
+    );
+    // One attempt each, with a connect that blocks.
+    for (server, port) in [(db.ip().to_string(), "81"), (db.ip6().to_string(), "82")] {
+        refused.run(&["busybox", "nc", &server, port]).fails_with(1);
+    }
+    wait_for(
+        &lab,
+        &h1,
+        [
+            &arrow("idle", 80, "allowed"),
+            &arrow("refused", 81, "failing"),
+            &arrow("refused", 82, "failing"),
+            &arrow("hanging", 83, "failing"),
+            &arrow("stuck", 84, "failing"),
+        ],
+    );
+
+    h2.isolate();
+    lab.wait("a connection to a dead host fails", 60, || {
+        arrows(&map(&h1)).contains(&arrow("idle", 80, "failing"))
+    });
+}
+
+#[test]
 fn an_unknown_name_is_an_error_but_an_idle_container_or_host_is_not() {
     let lab = Lab::new("map-names");
     let [h1, _h2] = lab.pair();

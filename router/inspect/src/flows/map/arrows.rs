@@ -45,6 +45,8 @@ struct Sum {
     arrow: Arrow,
     figures: Figures,
     has_rates: bool,
+    /// False if the hosts of all its servers are down.
+    has_live_server: bool,
 }
 
 struct Builder<'a> {
@@ -275,6 +277,7 @@ impl<'a> Builder<'a> {
         let boxes = &self.boxes;
         let sum = self.sums.entry(id).or_insert_with(|| Sum::new(id, boxes));
         sum.has_rates |= has_rates;
+        sum.has_live_server = sum.has_live_server || !is_lost(view, connection.destination);
         let arrow = &mut sum.arrow;
         let host = connection
             .client
@@ -307,6 +310,16 @@ impl<'a> Builder<'a> {
             arrow.why = connection.why_command(view, boxes);
         }
         id
+    }
+}
+
+fn is_lost(view: &View, destination: Destination<'_>) -> bool {
+    match destination {
+        Destination::Endpoint(server) => view.endpoint_at(server.ip).is_none(),
+        Destination::Service(service, _) | Destination::Published(service, _) => {
+            view.selected(service).is_empty() && !backends(view, service).is_empty()
+        }
+        Destination::Host(_) | Destination::Outside | Destination::Unused => false,
     }
 }
 
@@ -343,6 +356,7 @@ impl Sum {
             arrow,
             figures: Figures::default(),
             has_rates: false,
+            has_live_server: false,
         }
     }
 
@@ -351,12 +365,10 @@ impl Sum {
             mut arrow, figures, ..
         } = self;
         // Sockets that a policy had refused before it got a rule are no fault.
-        let has_failed = figures.failed > 0 && figures.refused == 0;
-        if arrow.state != ArrowState::Refused
-            && has_failed
-            && figures.open == 0
-            && figures.new_per_minute == 0
-        {
+        let has_failed = (figures.failed > 0 && figures.refused == 0) || figures.stuck > 0;
+        let some_work = figures.open > figures.stuck || figures.new_per_minute > 0;
+        let is_failing = (has_failed && !some_work) || !self.has_live_server;
+        if arrow.state != ArrowState::Refused && is_failing {
             arrow.state = ArrowState::Failing;
         }
 

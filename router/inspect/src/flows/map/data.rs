@@ -129,7 +129,7 @@ pub struct Arrow {
 #[serde(rename_all = "kebab-case")]
 pub enum ArrowState {
     Refused,
-    /// Attempts fail, although no policy of weft refuses them.
+    /// Attempts fail or connections are stuck, although no policy of weft refuses them.
     Failing,
     /// The traffic passes, but an enforced policy would refuse new connections.
     NoRule,

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use weft_kernel::TcpFlow;
+use weft_kernel::{TcpFlow, TcpProgress};
 use weft_model::owner::Via;
 
 use super::report::{End, Figures, Pair, Row, Summary};
@@ -53,6 +53,8 @@ struct History {
     last_active: Instant,
     /// The figures that are no rates.
     figures: Figures,
+    /// Attempts that hung at the last reading.
+    hanging: u64,
     /// Traffic by the time of the reading that found it.
     intervals: VecDeque<(Instant, Counts)>,
 }
@@ -81,12 +83,22 @@ impl Meter {
             self.count(now, *pair, socket, known.map(|(known, _)| known));
         }
         for (pair, socket) in &reading.open {
+            if socket.progress == TcpProgress::Hanging {
+                if let Some(history) = self.history(now, *pair) {
+                    history.hanging += 1;
+                }
+                continue;
+            }
+
             let id = (socket.here, socket.there, socket.via);
             let known = self.sockets.insert(id, (*socket, now));
             let known = known.map(|(known, _)| known);
             let before = known.or(is_first.then_some(*socket));
             if let Some(history) = self.count(now, *pair, socket, before) {
                 history.figures.open += 1;
+                // Clients that vanish are no fault of their server.
+                let is_stuck = socket.progress == TcpProgress::Stuck && pair.end == End::Client;
+                history.figures.stuck += u64::from(is_stuck);
             }
         }
 
@@ -119,6 +131,8 @@ impl Meter {
         let start = self.readings.front().copied().unwrap_or(now);
         self.pairs.retain(|_, history| {
             history.figures.open = 0;
+            history.figures.stuck = 0;
+            history.hanging = 0;
             history.intervals.retain(|(at, _)| *at > start);
             now - history.last_active < RETENTION
         });
@@ -186,6 +200,7 @@ impl Meter {
                 pair,
                 last_active: now,
                 figures: Figures::default(),
+                hanging: 0,
                 intervals: VecDeque::new(),
             }
         });
@@ -217,6 +232,7 @@ impl Meter {
                     new_per_minute: rate(60_000, |counts| counts.new),
                     sent_per_sec: rate(1000, |counts| counts.sent),
                     received_per_sec: rate(1000, |counts| counts.received),
+                    failed: history.figures.failed + history.hanging,
                     ..history.figures
                 },
                 rule: None,

@@ -99,6 +99,9 @@ pub(super) struct Figures {
     /// Sockets that never connected, since the last connection. They may be the same attempts.
     #[serde(rename = "g", skip_serializing_if = "is_zero")]
     pub(super) failed: u64,
+    /// Open connections whose server has stopped answering.
+    #[serde(rename = "k", skip_serializing_if = "is_zero")]
+    pub(super) stuck: u64,
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -121,6 +124,7 @@ impl Figures {
             (&mut self.retransmits, other.retransmits),
             (&mut self.refused, other.refused),
             (&mut self.failed, other.failed),
+            (&mut self.stuck, other.stuck),
         ] {
             *sum = sum.saturating_add(more);
         }
@@ -151,7 +155,11 @@ impl Report {
         rows.sort_by_key(|Row { pair, figures, .. }| {
             let bytes = figures.sent_per_sec + figures.received_per_sec;
             let is_repeated = pair.end == End::Server;
-            std::cmp::Reverse((figures.has_failures(), !is_repeated, bytes))
+            std::cmp::Reverse((
+                figures.has_failures() || figures.stuck > 0,
+                !is_repeated,
+                bytes,
+            ))
         });
         summary.is_cut |= rows.len() > MAX_ROWS;
         rows.truncate(MAX_ROWS);

@@ -175,6 +175,7 @@ fn socket(here: SocketAddr, there: SocketAddr, sent: u64, received: u64) -> TcpF
         received,
         rtt: Duration::from_micros(300),
         retransmits: 0,
+        progress: weft_kernel::TcpProgress::Normal,
     }
 }
 

@@ -1,6 +1,8 @@
 //! Statistics of a namespace's TCP connections (`tcp_info`) by sock_diag(7). The kernel collects
 //! them anyway.
 
+mod refusals;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -13,6 +15,7 @@ use weft_model::owner::Via;
 
 use crate::linux::netlink::raw::{DUMP, Notifications, RawSocket, attribute, bytes_at};
 use crate::linux::system::netns::inside;
+use refusals::Refusals;
 
 /// The older request type, which covers both IP versions at once. For `SOCK_DIAG_BY_FAMILY`, the
 /// kernel searches the connections of all namespaces once per IP version.
@@ -24,12 +27,16 @@ const ENDED: u32 = 1 << 0 | 1 << 2;
 const BUFFER: usize = 4 << 20;
 /// TCP states from `include/net/tcp_states.h`.
 const ESTABLISHED: u8 = 1;
+const SYN_SENT: u8 = 2;
 const SYN_RECV: u8 = 3;
 const FIN_WAIT1: u8 = 4;
 const CLOSE_WAIT: u8 = 8;
 const LAST_ACK: u8 = 9;
 const LISTEN: u8 = 10;
 const CLOSING: u8 = 11;
+/// Columns of TCP in `/proc/net/snmp`.
+const CURRENTLY_ESTABLISHED: usize = 9;
+const RETRANSMITTED: usize = 12;
 /// Length of `struct inet_diag_sockid`.
 const SOCKET_ID: usize = 48;
 /// Length of `struct inet_diag_msg`.
@@ -55,9 +62,33 @@ pub struct TcpFlow {
     pub rtt: Duration,
     /// Number of retransmitted segments.
     pub retransmits: u32,
+    pub progress: TcpProgress,
 }
 
-/// Returns all TCP connections of a namespace.
+/// Whether the remote end answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TcpProgress {
+    Normal,
+    /// An attempt to connect has had no answer for seconds.
+    Hanging,
+    /// Data has had no acknowledgement for seconds.
+    Stuck,
+}
+
+impl TcpProgress {
+    /// Returns `None` for an attempt that can still succeed in the usual time. `timeouts`: those in
+    /// a row. They begin at 1 s for a SYN, and at 200 ms for data.
+    fn of(state: u8, timeouts: u8) -> Option<Self> {
+        match (state, timeouts) {
+            (SYN_SENT, ..2) => None,
+            (SYN_SENT, _) => Some(Self::Hanging),
+            (ESTABLISHED | CLOSE_WAIT, 4..) => Some(Self::Stuck),
+            _ => Some(Self::Normal),
+        }
+    }
+}
+
+/// Returns all TCP connections of a namespace, and the attempts that hang.
 ///
 /// # Errors
 /// The namespace can't be entered, or the kernel's answer can't be read.
@@ -67,16 +98,20 @@ pub fn tcp_flows(netns: BorrowedFd<'_>) -> io::Result<Vec<TcpFlow>> {
 
 /// Like [`tcp_flows`], for the calling thread's namespace.
 pub fn tcp_flows_here() -> io::Result<Vec<TcpFlow>> {
-    flows_in(&[ESTABLISHED, CLOSE_WAIT])
+    flows_in(&[ESTABLISHED, CLOSE_WAIT, SYN_SENT])
 }
 
-/// Like [`tcp_flows_here`], without the connections that the remote end has closed.
+/// Like [`tcp_flows_here`], without attempts, and without connections that the remote end has
+/// closed.
 pub fn tcp_established_here() -> io::Result<Vec<TcpFlow>> {
     flows_in(&[ESTABLISHED])
 }
 
 fn flows_in(states: &[u8]) -> io::Result<Vec<TcpFlow>> {
-    if !has_connections()? {
+    // An attempt that hangs has repeated its SYN.
+    let can_find =
+        has_connections()? || (states.contains(&SYN_SENT) && has_counted(RETRANSMITTED)?);
+    if !can_find {
         return Ok(Vec::new());
     }
 
@@ -105,6 +140,7 @@ fn flows_in(states: &[u8]) -> io::Result<Vec<TcpFlow>> {
 pub struct EndedFlows {
     events: RawSocket,
     requests: RawSocket,
+    refusals: Refusals,
     /// Ports that have had a listener since this value was created.
     served: BTreeSet<u16>,
 }
@@ -126,6 +162,7 @@ impl EndedFlows {
         Ok(Self {
             events,
             requests: RawSocket::open(SockProtocol::NetlinkSockDiag)?,
+            refusals: Refusals::here(),
             served: BTreeSet::new(),
         })
     }
@@ -150,8 +187,10 @@ impl EndedFlows {
         let ended = messages
             .iter()
             .filter_map(|message| flow(&message.body, &read(&message.body)?));
+        let mut flows: Vec<TcpFlow> = ended.collect();
+        self.refusals.restore(&mut flows);
         // Closed listeners have no remote address.
-        let mut flows: Vec<TcpFlow> = ended.filter(|flow| flow.there.port() != 0).collect();
+        flows.retain(|flow| flow.there.port() != 0);
 
         if !flows.is_empty() {
             let listeners = request(&[LISTEN], &[]);
@@ -209,12 +248,15 @@ fn listener(body: &[u8]) -> Option<Listener> {
 /// Whether the calling thread's namespace has open connections. This is cheap, whereas listing them
 /// takes milliseconds, because the kernel searches the connections of all namespaces.
 fn has_connections() -> io::Result<bool> {
-    const CURRENTLY_ESTABLISHED: usize = 9;
+    has_counted(CURRENTLY_ESTABLISHED)
+}
+
+fn has_counted(column: usize) -> io::Result<bool> {
     let snmp = fs::read_to_string("/proc/thread-self/net/snmp")?;
     let mut lines = snmp.lines().filter(|line| line.starts_with("Tcp: "));
     // The first line has the names.
     let mut values = lines.nth(1).unwrap_or_default().split(' ');
-    Ok(values.nth(CURRENTLY_ESTABLISHED) != Some("0"))
+    Ok(values.nth(column) != Some("0"))
 }
 
 /// Counts the connections to these ports that a program still serves or will serve: it has not
@@ -322,6 +364,7 @@ fn flow(body: &[u8], socket: &Socket) -> Option<TcpFlow> {
         there: socket.there,
         via: Via::Host,
         is_answering: false,
+        progress: TcpProgress::of(socket.state, *info.get(2)?)?,
         rtt: Duration::from_micros(u32::from_ne_bytes(bytes_at(info, 68)?).into()),
         retransmits: u32::from_ne_bytes(bytes_at(info, 100)?),
         sent: u64::from_ne_bytes(bytes_at(info, 120)?),
