@@ -5,7 +5,7 @@
 //! client is outside of the cluster, or its host is missing or has cut its report.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use weft_host::address_owner::host_endpoint;
 use weft_model::objects::Endpoint;
@@ -284,6 +284,10 @@ impl<'a> Builder<'a> {
             .map(|client| node_name(view, &client.node));
         arrow.from_hosts.extend(host.map(|host| host.to_string()));
         insert_bounded(&mut arrow.through, connection.through(view));
+        for server in &row.other_servers {
+            let address = SocketAddr::new(*server, row.pair.port);
+            insert_bounded(&mut arrow.through, Some(address.to_string()));
+        }
         if matches!(access, Access::Watched(_) | Access::NeedsRule(_)) {
             insert_bounded(&mut arrow.allow, connection.allow_command(view, boxes));
         }

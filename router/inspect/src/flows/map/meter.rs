@@ -236,6 +236,7 @@ impl Meter {
                     ..history.figures
                 },
                 rule: None,
+                other_servers: Vec::new(),
             }
         });
         (summary, rows.collect())

@@ -74,6 +74,9 @@ pub(super) struct Row {
     /// The rule that opens an outside server. Only the client's host knows the addresses of names.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) rule: Option<String>,
+    /// Some of the other outside servers that the row covers.
+    #[serde(rename = "a", default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) other_servers: Vec<IpAddr>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -367,6 +367,7 @@ fn row(number: u64, pair: Pair, figures: Figures) -> Row {
         pair,
         figures,
         rule: None,
+        other_servers: Vec::new(),
     }
 }
 
@@ -698,6 +699,8 @@ fn outside_servers_share_a_row_if_they_share_a_rule() {
         (ArrowState::Allowed, 200, 1, 0),
         (ArrowState::Refused, 0, 0, 2),
     ];
+    let listed = (1..=5).map(|last| format!("198.51.100.{last}:443"));
+    assert_eq!(arrows[0].through, listed.collect());
     assert_eq!(found.collect::<Vec<_>>(), expected);
 }
 

@@ -25,6 +25,8 @@ use crate::flows::refused::has_closed_end;
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The measurement ends when nobody has asked for this long.
 const TIMEOUT: Duration = Duration::from_secs(15);
+/// Limit for the further addresses of a row, which must fit one datagram.
+const MAX_OTHER_SERVERS: usize = 4;
 
 /// The latest report. Empty while nobody asks.
 #[derive(Default)]
@@ -173,7 +175,13 @@ pub(super) fn join_outside_servers(view: &View, outside: &Outside, mut rows: Vec
 
         match joined.entry((pair.from, traffic, rule)) {
             Entry::Vacant(entry) => _ = entry.insert(row),
-            Entry::Occupied(mut entry) => entry.get_mut().figures.add(&row.figures),
+            Entry::Occupied(mut entry) => {
+                let first = entry.get_mut();
+                first.figures.add(&row.figures);
+                if first.other_servers.len() < MAX_OTHER_SERVERS {
+                    first.other_servers.push(pair.to);
+                }
+            }
         }
     }
     others.extend(joined.into_values());
