@@ -41,7 +41,7 @@ export function allWarnings({ cluster, part }) {
   const down = cluster.hosts.filter((host) => host.state === 'down').map((host) => {
     const reported = [...all.values()].filter(({ code, subject }) => code === 'host-down' && subject?.name === host.name);
     for (const { text } of reported) all.delete(text);
-    return { text: `${host.name} is down`, remedy: shell`weft path ${host.name}`, hosts: [], ...reported.at(0), kind: 'bad' };
+    return { text: `${host.name} is down`, remedy: shell`weft path ${host.name}`, ...reported.at(0), hosts: [], kind: 'bad' };
   });
   return [...down, ...all.values()]
     .map((warning) => ({ ...warning, words: [warning.text, warning.code, ...warning.hosts] }))

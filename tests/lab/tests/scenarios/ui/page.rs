@@ -133,6 +133,7 @@ fn the_page_shows_what_a_dead_host_had_and_ports_that_containers_publish() {
     shows(&lab, &browser, &["2 of 3"]);
     let first = browser.script("return document.querySelector('main p').innerText");
     assert!(first.as_str().unwrap().contains("h3 is down"), "{first}");
+    assert!(!first.as_str().unwrap().starts_with("h1"), "{first}");
 }
 
 /// A web server whose `/ready` answers 503 while the file exists.
