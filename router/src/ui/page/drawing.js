@@ -14,7 +14,7 @@ const MARGIN = 16;
 const CORNER = 10;
 const HEAD = 9;
 /** A drawing that would get smaller is scrolled instead. */
-const MIN_SCALE = 0.72;
+const MIN_SCALE = 0.62;
 const MAX_SCALE = 1.15;
 const CUBE = 'M10 2.500 17 6v8l-7 3.500L3 14V6ZM3 6l7 3.500L17 6M10 9.500v8';
 const GLOBE = 'M10 2.500a7.500 7.500 0 1 0 0 15 7.500 7.500 0 0 0 0-15ZM2.500 10h15M10 2.500c-4 4-4 11 0 15 4-4 4-11 0-15';
@@ -110,12 +110,30 @@ function request({ boxes, lines }, frames, down) {
   };
 }
 
+/** @type {(layout: api.Layout) => number} */
+const layoutWidth = ({ boxes }) => Math.max(...boxes.map(([x, , wide]) => x + wide)) - Math.min(...boxes.map(([x]) => x)) + 2 * MARGIN;
+
+/**
+ * Asks for the positions. The arrows point down if only that saves scrolling sideways.
+ * @type {(wanted: api.LayoutRequest) => Promise<api.Layout>}
+ */
+async function fitting(wanted) {
+  /** @type {(layout: api.Layout) => boolean} */
+  const fits = (layout) => layoutWidth(layout) * MIN_SCALE <= (document.getElementById('pane')?.offsetWidth ?? 0) - MARGIN;
+  const layout = await ask('layout', wanted);
+  if (wanted.down || fits(layout)) return layout;
+
+  const turned = await ask('layout', { ...wanted, down: true });
+  return fits(turned) ? turned : layout;
+}
+
 /**
  * Returns the `picture`, if there is one yet, or an `error`. `selected`: id of a box or line. `room`: width and height of the pane.
+ * `zoom`: factor on the size that fits.
  * @param {ui.Drawn} graph
- * @param {{ selected?: string, room: number[], down: boolean, redraw: () => void }} options
+ * @param {{ selected?: string, room: number[], zoom: number, down: boolean, redraw: () => void }} options
  */
-export function drawing(graph, { selected, room, down, redraw }) {
+export function drawing(graph, { selected, room, zoom, down, redraw }) {
   const members = /** @type {ui.GroupMember[]} */ (graph.boxes.filter((box) => box.groupId));
   const frames = [...Map.groupBy(members, (box) => box.groupId)].map(([id, [{ group }]]) => ({ id, ...group }));
   const wanted = request(graph, frames, down);
@@ -123,7 +141,7 @@ export function drawing(graph, { selected, room, down, redraw }) {
   if (key !== latest.key) {
     latest = { key };
     const asked = latest;
-    ask('layout', wanted).then((layout) => { asked.layout = layout; }, (/** @type {Error} */ error) => {
+    fitting(wanted).then((layout) => { asked.layout = layout; }, (/** @type {Error} */ error) => {
       asked.error = error.message;
       setTimeout(() => { asked.key = undefined; }, 5000);
     }).then(redraw);
@@ -135,11 +153,11 @@ export function drawing(graph, { selected, room, down, redraw }) {
     if (place !== revealed || !document.getElementById('drawing')) queueMicrotask(reveal);
     revealed = place;
   }
-  return latest.error ? { error: latest.error } : { picture: shown && picture(shown, selected, room), isBusy: !latest.layout };
+  return latest.error ? { error: latest.error } : { picture: shown && picture(shown, selected, room, zoom), isBusy: !latest.layout };
 }
 
-/** @type {(scene: ui.Scene, selected: string | undefined, room: number[]) => ui.Tag} */
-function picture({ graph, frames, layout }, selected, room) {
+/** @type {(scene: ui.Scene, selected: string | undefined, room: number[], zoom: number) => ui.Tag} */
+function picture({ graph, frames, layout }, selected, room, zoom) {
   /** @type {api.Rect[]} */
   const labels = layout.arrows.map((route, index) => {
     const [x, y] = route.label;
@@ -152,7 +170,7 @@ function picture({ graph, frames, layout }, selected, room) {
     const min = Math.min(...values) - MARGIN;
     return [min, Math.max(...values) + MARGIN - min];
   });
-  const scale = Math.max(MIN_SCALE, Math.min(MAX_SCALE, room[0] / wide, Math.max(1, room[1] / high)));
+  const scale = zoom * Math.max(MIN_SCALE, Math.min(MAX_SCALE, room[0] / wide, Math.max(1, room[1] / high)));
 
   return el('svg', { id: 'drawing', viewBox: `${left} ${top} ${wide} ${high}`, width: Math.floor(wide * scale), height: Math.floor(high * scale), role: 'group', 'aria-label': 'Map of applications' },
     frames.map((frame, index) => drawFrame(frame, layout.boxes[index])),

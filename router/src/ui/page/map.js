@@ -12,6 +12,9 @@ const MAX_ROWS = 12;
 const MAX_NARROW = 6;
 /** On a narrow screen the arrows point down, unless more boxes than this would make the rows very long. */
 const MAX_DOWN = 20;
+const ZOOM_STEP = 1.3;
+/** Most steps in each direction. */
+const MAX_ZOOM = 4;
 /** @type {Record<api.ArrowState, ui.State>} */
 const STATES = { refused: ['bad', 'Refused'], failing: ['bad', 'Failing'], 'no-rule': ['warn', 'No rule'], allowed: ['good', 'Allowed'] };
 /** @type {ui.Lookup<ui.Kind>} */
@@ -41,7 +44,7 @@ export function mapView(page) {
   const selected = parameter('arrow') ?? parameter('box');
   return [
     el('section', { 'data-key': 'map', class: 'board', 'aria-label': 'Map' },
-      el('header', {}, title(shown, focus), legend()),
+      el('header', {}, title(shown, focus), legend(), zoomLinks()),
       el('div', { class: 'alerts' }, missing('Connections', map.missing), omitted(shown.omitted)),
       pane(page, shown, selected)),
     el('aside', { 'data-key': 'details', id: 'details', tabindex: -1, 'aria-label': 'Details' },
@@ -54,6 +57,14 @@ function title({ all }, focus) {
   if (!focus) return el('h2', {}, 'Applications');
   const group = [...all.values()].find((box) => box.groupId === focus)?.group;
   return el('h2', {}, el('a', { href: changed({ group: undefined, arrow: undefined, box: undefined }), 'data-focus': 'details' }, 'Applications'), ' / ', group?.name ?? 'not running');
+}
+
+const zoomLevel = () => Math.max(-MAX_ZOOM, Math.min(MAX_ZOOM, Number(parameter('zoom')) || 0));
+
+function zoomLinks() {
+  /** @type {(text: string, label: string, level: number) => ui.Tag} */
+  const link = (text, label, level) => el('a', { href: changed({ zoom: level ? String(level) : undefined }), 'aria-label': label, title: label }, text);
+  return el('div', { class: 'zoom' }, link('−', 'Zoom out', zoomLevel() - 1), link('Reset', 'Reset the zoom', 0), link('+', 'Zoom in', zoomLevel() + 1));
 }
 
 const legend = () => el('ul', { class: 'legend', 'aria-label': 'Legend' },
@@ -76,7 +87,7 @@ function pane(page, shown, selected) {
   if (!present) requestAnimationFrame(page.redraw);
   const room = [(present?.offsetWidth ?? 0) - 16, present?.offsetHeight ?? 0];
   const down = page.isNarrow && shown.boxes.length <= MAX_DOWN;
-  const { picture, error, isBusy } = drawing(shown, { selected, room, down, redraw: page.redraw });
+  const { picture, error, isBusy } = drawing(shown, { selected, room, zoom: ZOOM_STEP ** zoomLevel(), down, redraw: page.redraw });
   return place(error ? alert(`The map can't be drawn: ${error}`) : picture, isBusy);
 }
 

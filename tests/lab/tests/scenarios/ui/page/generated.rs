@@ -165,6 +165,25 @@ fn the_map_holds_still_while_figures_change() {
 }
 
 #[test]
+fn the_map_fits_the_width_of_a_laptop_and_zooms() {
+    with_page("ui-zoom", Cluster::of(5, 40), |lab, browser| {
+        browser.resize([1440, 900]);
+        browser.follow("Map");
+        wait_for_drawing(lab, browser);
+        let boxes = browser.script("return document.querySelectorAll('#drawing .box').length");
+        assert!(boxes.as_u64() >= Some(14), "{boxes}");
+        let scrolls = "const pane = document.getElementById('pane'); return pane.scrollWidth > pane.clientWidth";
+        check_layout(browser, "zoom", 2.0);
+        assert_eq!(browser.script(scrolls), false);
+
+        (0..3).for_each(|_| browser.follow("Zoom in"));
+        assert_eq!(browser.script(scrolls), true);
+        browser.follow("Reset the zoom");
+        assert_eq!(browser.script(scrolls), false);
+    });
+}
+
+#[test]
 fn a_line_with_udp_flows_is_not_idle() {
     let texts = "return import(`${location.origin}/graph.js`).then(({ graph }) => {
         const boxes = ['a', 'b'].map((id) => ({ id, name: id, services: [], containers: [] }));
