@@ -227,7 +227,7 @@ fn refused_hanging_and_stuck_connections_fail() {
     let _server = db.spawn(
         &h2,
         "sink",
-        &["sh", "-c", "sleep 600 | busybox nc -l -p 84"],
+        &["busybox", "nc", "-ll", "-p", "84", "-e", "cat"],
     );
     let _stuck = stuck.spawn(
         &h1,
