@@ -17,6 +17,7 @@ mod shop;
 mod story;
 mod tell;
 mod testbed;
+mod update;
 mod wire;
 
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
@@ -19,6 +20,7 @@ const MAX_PADDING: usize = 1 << 20;
 const REQUESTS_PER_CONNECTION: usize = 20;
 /// Number of requests of a latency measurement.
 const REQUESTS: usize = 500;
+const VISIT_INTERVAL: Duration = Duration::from_millis(2);
 /// Duration of a download.
 const DOWNLOAD: Duration = Duration::from_secs(2);
 
@@ -43,6 +45,8 @@ pub(crate) enum Part {
         #[arg(default_value_t = 3000)]
         timeout_ms: u64,
     },
+    /// The same until a file exists
+    Visit { server: String, until: PathBuf },
     /// Send requests over one connection; print the median round-trip time in microseconds
     Latency { server: String },
     /// Download for some seconds; print the throughput in Mbit/s
@@ -89,11 +93,14 @@ pub(crate) fn run(part: &Part) -> anyhow::Result<()> {
         } => {
             let timeout = Duration::from_millis(*timeout_ms);
             for _ in 0..*times {
-                let response = connect(server, timeout).and_then(|mut stream| ask(&mut stream));
-                println!(
-                    "{}",
-                    response.unwrap_or_else(|e| weft_host::error::one_line(&e))
-                );
+                print_response(server, timeout);
+            }
+            Ok(())
+        }
+        Part::Visit { server, until } => {
+            while !until.exists() {
+                print_response(server, TIMEOUT);
+                std::thread::sleep(VISIT_INTERVAL);
             }
             Ok(())
         }
@@ -187,6 +194,14 @@ fn connect(server: &str, timeout: Duration) -> anyhow::Result<BufReader<TcpStrea
     stream.set_read_timeout(Some(timeout))?;
     stream.set_nodelay(true)?;
     Ok(BufReader::new(stream))
+}
+
+/// Prints the response or the error of a request on a new connection.
+fn print_response(server: &str, timeout: Duration) {
+    match connect(server, timeout).and_then(|mut stream| ask(&mut stream)) {
+        Ok(response) => println!("{response}"),
+        Err(error) => println!("{}", weft_host::error::one_line(&error)),
+    }
 }
 
 fn repeat(call: &Call) {

@@ -35,6 +35,8 @@ pub(crate) struct Figures {
     pub(crate) round_trip_micros: u64,
     /// Throughput between containers on two hosts.
     pub(crate) mbit_per_second: f64,
+    /// Requests while both servers were replaced. The demo fails unless all are answered.
+    pub(crate) update_requests: usize,
     /// Seconds from a host's failure until all other hosts have declared it down.
     pub(crate) death_secs: f64,
     /// Seconds from the failure until the virtual address answered all requests again.
@@ -64,6 +66,10 @@ impl Figures {
                 size(self.wire.bytes),
                 self.wire.datagrams,
                 self.wire.readable
+            ),
+            format!(
+                "update of both servers       {} requests, none failed",
+                self.update_requests
             ),
             format!(
                 "failure of a host            detected after {:.1} s, service complete after \
@@ -97,6 +103,7 @@ impl Story {
         self.attach_a_container()?;
         self.measure()?;
         self.look_at_the_wire(wire.count())?;
+        self.update()?;
         self.lose_a_host()?;
 
         if keep {
@@ -163,15 +170,26 @@ impl Story {
     fn serve(&self) -> anyhow::Result<()> {
         self.chapter("Two web servers in their own network namespaces, on two hosts");
         for host in ["alpha", "beta"] {
-            let name = format!("web-{host}");
-            self.typed(
-                host,
-                &format!("weft run --name {name} --name web -- SERVER"),
-            );
-            self.testbed.start_server(host, &name)?;
+            self.start_web_server(host, &format!("web-{host}"))?;
         }
 
         self.run("gamma", "service create web --port 80 --publish 8080:80")?;
+        self.wait_for_two_backends()?;
+        self.success(
+            "on every host, the service \"web\" has the same virtual address and two backends",
+        );
+        Ok(())
+    }
+
+    pub(super) fn start_web_server(&self, host: &str, name: &str) -> anyhow::Result<()> {
+        self.typed(
+            host,
+            &format!("weft run --name {name} --name web -- SERVER"),
+        );
+        self.testbed.start_server(host, name)
+    }
+
+    pub(super) fn wait_for_two_backends(&self) -> anyhow::Result<()> {
         self.testbed
             .wait_until("every host knows both backends", || {
                 for host in HOSTS {
@@ -181,11 +199,7 @@ impl Story {
                     }
                 }
                 Ok(true)
-            })?;
-        self.success(
-            "on every host, the service \"web\" has the same virtual address and two backends",
-        );
-        Ok(())
+            })
     }
 
     fn resolve(&self) -> anyhow::Result<()> {
@@ -458,7 +472,7 @@ impl Story {
 }
 
 /// Counts the responses of each node. Returns an error if a request failed.
-fn by_node(responses: &str) -> anyhow::Result<BTreeMap<String, usize>> {
+pub(super) fn by_node(responses: &str) -> anyhow::Result<BTreeMap<String, usize>> {
     let mut nodes = BTreeMap::new();
     for response in responses.lines() {
         let (node, _) = parse(response).with_context(|| format!("a request failed: {response}"))?;

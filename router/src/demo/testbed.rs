@@ -184,7 +184,8 @@ impl Testbed {
         left
     }
 
-    fn start(&self, site: &str, command: &str, log: &Path) -> anyhow::Result<Child> {
+    /// Starts `weft COMMAND` on a host, in that host's directory.
+    pub(super) fn start(&self, site: &str, command: &str, log: &Path) -> anyhow::Result<Child> {
         let dir = self.dir.join(site);
         // Settings for this machine's own daemon must not apply to the demo.
         let inherited =

@@ -11,6 +11,7 @@ fn the_demo_runs_to_its_end() {
     assert!(out.is_ok(), "{out}");
     let figures = out.json();
     assert_eq!(figures["wire"]["readable"], 0, "{figures}");
+    assert!(figures["update_requests"].as_u64() >= Some(4), "{figures}");
     assert_eq!(
         figures["leftovers"].as_array().map(Vec::len),
         Some(0),
