@@ -12,7 +12,7 @@ use weft_model::objects::{
 };
 
 /// Label with a service's dependencies, such as `db:service_healthy:false,cache:service_started:true`.
-pub(crate) const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
+pub const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
 /// Label with a hash of the service's settings.
 const CONFIG_HASH_LABEL: &str = "com.docker.compose.config-hash";
 /// Length of the shortened id that engines add to a container's names.
@@ -191,10 +191,9 @@ pub fn is_ambiguous(project: &str, name: &str) -> bool {
     !is_id && !is_generated
 }
 
-#[cfg(test)]
 impl Summary {
-    /// A container of a service, in the network `weft`.
-    pub(crate) fn of_service(project: &str, service: &str, state: ServiceState) -> Self {
+    /// A container of a service in the network `weft`, for the tests of this and other crates.
+    pub fn of_service(project: &str, service: &str, state: ServiceState) -> Self {
         let name = format!("{project}-{service}-1");
         let labels = [(PROJECT_LABEL, project), (COMPOSE_SERVICE_LABEL, service)];
         let member = Membership {
