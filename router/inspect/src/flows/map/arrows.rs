@@ -47,6 +47,8 @@ struct Sum {
     has_rates: bool,
     /// False if the hosts of all its servers are down.
     has_live_server: bool,
+    /// Whether the latest attempt at one of its servers has succeeded.
+    has_success: bool,
 }
 
 struct Builder<'a> {
@@ -149,6 +151,7 @@ impl<'a> Builder<'a> {
         let name = server_host.map(|host| node_name(view, &host).to_string());
         for id in ids {
             if let Some(sum) = self.sums.get_mut(&id) {
+                sum.has_success |= figures.rtt_micros > 0 && !figures.has_failures();
                 // Clients that share their host's address can't be told apart. The first one gets
                 // the figures.
                 sum.figures.add(&std::mem::take(&mut figures));
@@ -361,17 +364,33 @@ impl Sum {
             figures: Figures::default(),
             has_rates: false,
             has_live_server: false,
+            has_success: false,
         }
     }
 
+    fn is_failing(&self) -> bool {
+        let figures = &self.figures;
+        // Only acknowledged bytes count as sent.
+        if [
+            figures.new_per_minute,
+            figures.sent_per_sec,
+            figures.received_per_sec,
+        ] != [0; 3]
+        {
+            return false;
+        }
+
+        // Sockets that a policy had refused before it got a rule are no fault.
+        let has_failed = figures.failed > 0 && figures.refused == 0;
+        let cannot_connect = has_failed && figures.open == 0 && !self.has_success;
+        cannot_connect || figures.stuck > 0 || !self.has_live_server
+    }
+
     fn finish(self) -> Arrow {
+        let is_failing = self.is_failing();
         let Self {
             mut arrow, figures, ..
         } = self;
-        // Sockets that a policy had refused before it got a rule are no fault.
-        let has_failed = (figures.failed > 0 && figures.refused == 0) || figures.stuck > 0;
-        let some_work = figures.open > figures.stuck || figures.new_per_minute > 0;
-        let is_failing = (has_failed && !some_work) || !self.has_live_server;
         if arrow.state != ArrowState::Refused && is_failing {
             arrow.state = ArrowState::Failing;
         }

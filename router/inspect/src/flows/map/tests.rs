@@ -398,6 +398,40 @@ fn rule(from: &str, to: &str) -> Rule {
 }
 
 #[test]
+fn arrow_fails_only_if_no_server_answers() {
+    let none = Figures::default();
+    let failed = Figures { failed: 1, ..none };
+    let succeeded = Figures {
+        rtt_micros: 300,
+        ..none
+    };
+    let failed_since = Figures {
+        failed: 1,
+        ..succeeded
+    };
+    let stuck = Figures { stuck: 1, ..open() };
+    let busy = Figures {
+        sent_per_sec: 9,
+        ..open()
+    };
+
+    for (direct, by_service, expected) in [
+        (failed, succeeded, ArrowState::Allowed),
+        (failed, failed_since, ArrowState::Failing),
+        (stuck, open(), ArrowState::Failing),
+        (stuck, busy, ArrowState::Allowed),
+    ] {
+        let rows = vec![
+            row(1, pair(SECOND.ip(), PORT), direct),
+            row(2, pair(vip(1), 80), by_service),
+        ];
+        let arrows = with_rows(&view(0), rows).arrows;
+        let states = Vec::from_iter(arrows.iter().map(|arrow| arrow.state));
+        assert_eq!(states, [expected], "{direct:?}, {by_service:?}");
+    }
+}
+
+#[test]
 fn arrow_has_its_rule_or_the_command_for_one() {
     let mut view = view(0);
     let mut arrow = |mode, rules: &[Rule], pair, figures| {
