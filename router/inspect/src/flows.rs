@@ -24,7 +24,7 @@ use weft_host::containers::Containers;
 use weft_host::core_thread::Core;
 use weft_host::error::ApiError;
 use weft_host::reconcile::thread::Kernel;
-use weft_kernel::{Host, TcpFlow, TcpProgress, WeftNetns, tcp_flows, tcp_flows_here};
+use weft_kernel::{Attempts, Host, TcpFlow, TcpProgress, WeftNetns, tcp_flows, tcp_flows_here};
 use weft_model::flows::{FlowRow, Party};
 use weft_model::host::Tracked;
 use weft_model::objects::Endpoint;
@@ -100,13 +100,14 @@ impl Flows {
 
     /// TCP connections, by both ends on this host.
     pub async fn connections(&self) -> Result<Vec<TcpFlow>, ApiError> {
-        let (mut flows, _) = self.readable_connections().await?;
-        flows.retain(|flow| flow.progress != TcpProgress::Hanging);
-        Ok(flows)
+        Ok(self.readable_connections(Attempts::Excluded).await?.0)
     }
 
-    /// Also returns the attempts that hang, and the number of containers that can't be read.
-    async fn readable_connections(&self) -> Result<(Vec<TcpFlow>, usize), ApiError> {
+    /// Also returns the number of containers whose connections can't be read.
+    async fn readable_connections(
+        &self,
+        attempts: Attempts,
+    ) -> Result<(Vec<TcpFlow>, usize), ApiError> {
         let containers = self.container_namespaces();
         let host = self.host.clone();
         let view = self.core.current_view()?;
@@ -115,11 +116,11 @@ impl Flows {
         let reading = spawn_blocking(move || {
             let inside = containers
                 .values()
-                .filter_map(|n| tcp_flows(n.as_fd()).ok());
+                .filter_map(|n| tcp_flows(n.as_fd(), attempts).ok());
             let inside: Vec<Vec<TcpFlow>> = inside.collect();
             let unreadable = containers.len() - inside.len();
             let mut tcp = inside.concat();
-            if let Ok(Ok(of_host)) = host.run(tcp_flows_here) {
+            if let Ok(Ok(of_host)) = host.run(move || tcp_flows_here(attempts)) {
                 tcp.extend(of_host);
             }
 

@@ -80,8 +80,8 @@ pub use linux::namespace::simulated::{is_orphan, orphans, remove_netns};
 pub use linux::namespace::weft_netns::{Origin, WeftNetns};
 pub use linux::netlink::conntrack::Forgotten;
 pub use linux::netlink::sock_diag::{
-    EndedFlows, Listener, TcpFlow, TcpProgress, tcp_established_here, tcp_flows, tcp_flows_here,
-    tcp_is_finishing, tcp_is_open, tcp_listeners, tcp_listeners_here, tcp_served,
+    Attempts, EndedFlows, Listener, TcpFlow, TcpProgress, tcp_established_here, tcp_flows,
+    tcp_flows_here, tcp_is_finishing, tcp_is_open, tcp_listeners, tcp_listeners_here, tcp_served,
 };
 pub use linux::netlink::transactions::ForeignChanges;
 pub use linux::nftables::host_firewall::blocked_ports_in;

@@ -15,7 +15,7 @@ use tracing::{debug, info};
 use weft_host::address_owner::{endpoint_at, host_endpoint};
 use weft_host::reconcile::thread::Kernel;
 use weft_host::system::socket_timeout::is_timeout;
-use weft_kernel::{Host, UdpRoute, WeftNetns, tcp_flows_here};
+use weft_kernel::{Attempts, Host, UdpRoute, WeftNetns, tcp_flows_here};
 use weft_model::Proto;
 use weft_model::diagnostics::bench::{self, FarEnd, MAX_SECONDS};
 use weft_model::objects::{Guest, Member, OpenPort};
@@ -361,7 +361,10 @@ impl PassiveEnd {
 
 /// Returns the number of retransmitted segments of a connection.
 pub(super) fn retransmits(host: &Host, stream: &TcpStream) -> u32 {
-    let flows = host.run(tcp_flows_here).ok().and_then(Result::ok);
+    let flows = host
+        .run(|| tcp_flows_here(Attempts::Excluded))
+        .ok()
+        .and_then(Result::ok);
     let (Ok(here), Ok(there)) = (stream.local_addr(), stream.peer_addr()) else {
         return 0;
     };

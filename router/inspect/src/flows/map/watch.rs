@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 use weft_host::error::ApiError;
 use weft_host::reconcile::unmatched::UnmatchedCounters;
-use weft_kernel::TcpFlow;
+use weft_kernel::{Attempts, TcpFlow};
 use weft_model::outside::Outside;
 use weft_model::owner::Addresses;
 use weft_model::reach::Traffic;
@@ -98,7 +98,7 @@ async fn measure(source: Flows, mut measurement: Measurement, mut took: Duration
 
 impl Measurement {
     async fn read(&mut self, source: &Flows, ended: &[TcpFlow]) -> Result<Arc<Report>, ApiError> {
-        let (open, unreadable) = source.readable_connections().await?;
+        let (open, unreadable) = source.readable_connections(Attempts::Included).await?;
         let now = Instant::now();
         let datagrams = source.readable_datagrams().await?;
         let view = source.core.current_view()?;

@@ -88,21 +88,31 @@ impl TcpProgress {
     }
 }
 
-/// Returns all TCP connections of a namespace, and the attempts that hang.
+/// Whether a listing includes the attempts that hang. Finding them takes milliseconds even in a
+/// namespace without connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Attempts {
+    Excluded,
+    Included,
+}
+
+/// Returns all TCP connections of a namespace.
 ///
 /// # Errors
 /// The namespace can't be entered, or the kernel's answer can't be read.
-pub fn tcp_flows(netns: BorrowedFd<'_>) -> io::Result<Vec<TcpFlow>> {
-    inside(netns, tcp_flows_here)?
+pub fn tcp_flows(netns: BorrowedFd<'_>, attempts: Attempts) -> io::Result<Vec<TcpFlow>> {
+    inside(netns, || tcp_flows_here(attempts))?
 }
 
 /// Like [`tcp_flows`], for the calling thread's namespace.
-pub fn tcp_flows_here() -> io::Result<Vec<TcpFlow>> {
-    flows_in(&[ESTABLISHED, CLOSE_WAIT, SYN_SENT])
+pub fn tcp_flows_here(attempts: Attempts) -> io::Result<Vec<TcpFlow>> {
+    match attempts {
+        Attempts::Excluded => flows_in(&[ESTABLISHED, CLOSE_WAIT]),
+        Attempts::Included => flows_in(&[ESTABLISHED, CLOSE_WAIT, SYN_SENT]),
+    }
 }
 
-/// Like [`tcp_flows_here`], without attempts, and without connections that the remote end has
-/// closed.
+/// Like [`tcp_flows_here`], without connections that the remote end has closed.
 pub fn tcp_established_here() -> io::Result<Vec<TcpFlow>> {
     flows_in(&[ESTABLISHED])
 }
@@ -393,7 +403,7 @@ mod tests {
             server.read_exact(&mut [0; 1000]).unwrap();
             server.write_all(&[7; 10]).unwrap();
             client.read_exact(&mut [0; 10]).unwrap();
-            let flows = tcp_flows_here().unwrap();
+            let flows = tcp_flows_here(Attempts::Excluded).unwrap();
             let (near, far) = (client.local_addr().unwrap(), client.peer_addr().unwrap());
             let end = |here, there| {
                 let mut found = flows.iter().filter(|f| f.here == here && f.there == there);

@@ -1,6 +1,7 @@
 //! Finds the addresses of refused connections. When connect(2) returns an error, the kernel clears
 //! the socket's remote port and local address (`tcp_disconnect` in `net/ipv4/tcp.c`). The server's
-//! reset still has both, so raw sockets receive a copy of it.
+//! reset still has both, so raw sockets receive a copy of it. While they are open, the kernel
+//! clones the descriptor of each incoming TCP packet for their filter.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSliceMut};
