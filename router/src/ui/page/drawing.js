@@ -149,7 +149,9 @@ export function drawing(graph, { selected, room, zoom, down, redraw }) {
 
   if (latest.layout) {
     shown = { graph, frames, layout: latest.layout };
-    const place = `${down} ${location.search}`;
+    const query = new URLSearchParams(location.search);
+    query.delete('zoom');
+    const place = `${down} ${query}`;
     if (place !== revealed || !document.getElementById('drawing')) queueMicrotask(reveal);
     revealed = place;
   }
