@@ -37,27 +37,29 @@ const ROWS: [Row; 5] = [
 ];
 
 pub(crate) fn by_cni(options: &Options) -> String {
-    let about = "\
-`ADD` and `DEL` of `weft-cni`, and of the CNI plugins `bridge` and `portmap`, for network namespaces that exist already.";
-    measure::<Cni>(about, options)
+    measure::<Cni>(options)
 }
 
 pub(crate) fn by_docker(options: &Options) -> String {
-    let about =
-        "`docker run` and `docker rm --force`, in weft's network and on a user-defined bridge.";
-    measure::<Docker>(about, options)
+    measure::<Docker>(options)
 }
 
 /// Returns the section's text.
-fn measure<R: Runtime>(about: &str, options: &Options) -> String {
+fn measure<R: Runtime>(options: &Options) -> String {
     let lab = Lab::new("starts");
     let wire = lab.subnet("a");
-    let [ours, other, plain] = ["h1", "h2", "plain"].map(|name| lab.host(name, &wire));
+    let [ours, other] = ["h1", "h2"].map(|name| lab.host(name, &wire));
     let client = lab.client("client", &wire);
-    let runtimes = [
-        (R::with_weft(&lab, [&ours, &other]), &ours),
-        (R::with_bridge(&plain), &plain),
-    ];
+    let with_weft = R::with_weft(&lab, [&ours, &other]);
+    let about = with_weft.about();
+
+    let mut runtimes = vec![(with_weft, ours.clone())];
+    let mut candidates = vec![("weft", Rank::Ours)];
+    for (name, families) in R::BRIDGES {
+        let host = lab.host(name, &wire);
+        runtimes.push((R::with_bridge(&host, *families), host));
+        candidates.push((name, Rank::Peer));
+    }
 
     let mut figures = String::new();
     let mut at_rest = vec![rest(&ours, 0)];
@@ -75,8 +77,7 @@ fn measure<R: Runtime>(about: &str, options: &Options) -> String {
         eprintln!("{crowd} containers run");
         at_rest.push(rest(&ours, crowd));
 
-        let candidates = vec![("weft", Rank::Ours), ("bridge", Rank::Peer)];
-        let mut results = Results::new(candidates, ROWS.to_vec());
+        let mut results = Results::new(candidates.clone(), ROWS.to_vec());
         for _ in options.rounds() {
             next += 2;
             for (place, (runtime, host)) in runtimes.iter().enumerate() {
@@ -86,7 +87,8 @@ fn measure<R: Runtime>(about: &str, options: &Options) -> String {
                 }
             }
         }
-        let _ = writeln!(figures, "Beside {crowd}:\n\n{}", results.to_markdown());
+        let tables = results.to_markdown() + &results.compare(&[["weft", "bridge-ipv6"]]);
+        let _ = writeln!(figures, "Beside {crowd}:\n\n{tables}");
     }
 
     figures.push_str("| weft's daemon at rest | % of a processor | resident memory, MB |\n");

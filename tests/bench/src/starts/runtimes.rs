@@ -13,10 +13,22 @@ use crate::pair::thread_in;
 /// Debian's directory for the CNI plugins.
 const PLUGINS: &str = "/usr/lib/cni";
 
+/// weft's containers always have both.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Families {
+    Ipv4,
+    Both,
+}
+
 pub(super) trait Runtime {
+    /// The bridges to compare with, by their column.
+    const BRIDGES: &[(&str, Families)] = &[("bridge", Families::Ipv4)];
+
     /// Makes a cluster of the hosts. Containers run on the first one.
     fn with_weft(lab: &Lab, hosts: [&Host; 2]) -> Self;
-    fn with_bridge(host: &Host) -> Self;
+    fn with_bridge(host: &Host, families: Families) -> Self;
+    /// Describes the measured commands.
+    fn about(&self) -> String;
     /// Does the part of a start that is not measured.
     fn prepare(&self, _lab: &Lab, _number: u16) {}
     /// Starts a container with a server on port 80, which it publishes at `port`.
@@ -30,6 +42,9 @@ pub(super) struct Docker {
 }
 
 impl Runtime for Docker {
+    const BRIDGES: &[(&str, Families)] =
+        &[("bridge", Families::Ipv4), ("bridge-ipv6", Families::Both)];
+
     fn with_weft(lab: &Lab, hosts: [&Host; 2]) -> Self {
         let (engine, network) = (Engine::docker(hosts[0], &[]), "weft");
         lab.cluster(&hosts.map(Host::clone));
@@ -39,11 +54,26 @@ impl Runtime for Docker {
         Self { engine, network }
     }
 
-    fn with_bridge(host: &Host) -> Self {
+    fn with_bridge(host: &Host, families: Families) -> Self {
         // As in weft's network, and unlike on the default bridge, Docker sets up its name server.
         let (engine, network) = (Engine::docker(host, &[]), "apps");
-        engine.run(&["network", "create", network]).ok();
+        let mut create = vec!["network", "create", network];
+        if families == Families::Both {
+            create.extend(["--ipv6", "--subnet=fd00:6::/64"]);
+        }
+        engine.run(&create).ok();
         Self { engine, network }
+    }
+
+    fn about(&self) -> String {
+        let version = self
+            .engine
+            .run(&["version", "--format={{.Server.Version}}"]);
+        format!(
+            "`docker run` and `docker rm --force` of Docker {}, in weft's network and on user-defined bridges.\n\
+             Like weft, `bridge-ipv6` gives each container an address of both families.",
+            version.ok()
+        )
     }
 
     fn start(&self, number: u16, port: Option<u16>) {
@@ -120,7 +150,7 @@ impl Runtime for Cni {
         Self::new(hosts[0], vec![(hosts[0].program("weft-cni"), config)])
     }
 
-    fn with_bridge(host: &Host) -> Self {
+    fn with_bridge(host: &Host, _: Families) -> Self {
         let ipam = json!({
             "type": "host-local", "subnet": "10.88.0.0/16", "routes": [{"dst": "0.0.0.0/0"}],
             "dataDir": host.dir().join("addresses"),
@@ -131,6 +161,12 @@ impl Runtime for Cni {
             (format!("{PLUGINS}/portmap"), json!({"type": "portmap"})),
         ];
         Self::new(host, chain)
+    }
+
+    fn about(&self) -> String {
+        "`ADD` and `DEL` of `weft-cni`, and of the CNI plugins `bridge` and `portmap`, for network \
+         namespaces that exist already."
+            .to_owned()
     }
 
     /// Creates the namespace, with a thread as its server.
