@@ -1,6 +1,9 @@
 # shellcheck shell=bash disable=SC2154
 # The step `coverage`: which lines of the product the tests reach, including the daemons of the lab.
 
+# Modules that only tests use.
+test_modules='/(tests|stories|damage|mock|vectors|fuzz|deviate|session/half|carrier/src/measure)(/|\.rs)'
+
 step_coverage() {
     local reports=$target/coverage name code=0 llvm pid running=()
     # Only the compiler's own version of LLVM reads its counters.
@@ -43,7 +46,7 @@ report_coverage() {
 
     "$tools/llvm-profdata" merge --sparse --failure-mode=all "$1"/*.profraw --output "$1/merged" || return
     "$tools/llvm-cov" export --format=lcov --skip-functions --instr-profile "$1/merged" "${programs[@]/#/--object=}" \
-        --ignore-filename-regex '/(tests|stories)(/|\.rs)' --sources router dns lb cni >"$1/lcov.info" || return
+        --ignore-filename-regex "$test_modules" --sources router dns lb cni >"$1/lcov.info" || return
     awk -v root="$PWD" -v reports="$1" -f tests/gate/coverage.awk "$1/lcov.info" | sort -rn | sed 's/^/coverage: /' || return
     sort -rn -o "$1/files.txt" "$1/files.txt" && sort -rn -o "$1/unreached.txt" "$1/unreached.txt" || return
     echo "coverage: for single files and lines, see files.txt, unreached.txt and lcov.info in $1"
