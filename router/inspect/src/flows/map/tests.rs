@@ -426,7 +426,7 @@ fn arrow_fails_only_if_no_server_answers() {
             row(2, pair(vip(1), 80), by_service),
         ];
         let arrows = with_rows(&view(0), rows).arrows;
-        let states = Vec::from_iter(arrows.iter().map(|arrow| arrow.state));
+        let states: Vec<_> = arrows.iter().map(|arrow| arrow.state).collect();
         assert_eq!(states, [expected], "{direct:?}, {by_service:?}");
     }
 }
