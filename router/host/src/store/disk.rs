@@ -90,7 +90,7 @@ impl Queue {
 pub enum DiskEvent {
     /// All rows that were queued are on disk, including all numbered batches up to this one.
     Written(Option<u64>),
-    /// The disk started or stopped refusing writes; see [`Disk::refusal`].
+    /// The disk started or stopped refusing writes.
     Refusal,
 }
 
