@@ -64,12 +64,14 @@ jobs:
           - stacks compose workflows
           - overload
           - vm old_nft arm64 twice
+          - booted
+          - coverage
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - if: startsWith(matrix.steps, 'stacks')
+      - if: startsWith(matrix.steps, 'stacks') || matrix.steps == 'coverage'
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
