@@ -3,7 +3,7 @@
 //! weft creates the interface on the host, and the engine moves it into the container. Older
 //! engines create the container's namespace only after the driver's last answer, just before the
 //! first process starts. So weft waits until the interface is in the container, and then configures
-//! what the engine can't.
+//! the parts that the engine can't.
 //!
 //! The name server starts as soon as the namespace exists. A query before that reaches the engine's
 //! server, which knows no other hosts, and may answer with another project's container.

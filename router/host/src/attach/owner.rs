@@ -43,7 +43,7 @@ struct State {
     jobs: BTreeMap<JobId, Resources>,
 }
 
-/// What a job has until it is answered.
+/// Handles that a job holds until it is answered.
 #[derive(Default)]
 struct Resources {
     caller: Option<oneshot::Sender<Result<Reply, CommandError>>>,

@@ -12,7 +12,7 @@ use super::entry::Phase;
 use super::plans::{self, OnFailure, Step, attempt};
 use crate::{Action, Attachment, JobId, Namespace, Outcome, Output, Place, Reply, Request, State};
 
-/// What a job needs for itself. The routes in a namespace depend on all of its interfaces.
+/// Exclusive claims of a job. The routes in a namespace depend on all of its interfaces.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Claims {
     /// `None` until a new endpoint has its record.
