@@ -12,6 +12,7 @@ use rustix::mm::{MlockAllFlags, mlockall};
 use tracing::{debug, warn};
 use weft_host::config::UpConfig;
 use weft_host::system::priority::prefer_this_thread;
+use weft_host::system::service_manager;
 use weft_host::system::signals::Signals;
 use weft_kernel::{Host, HostState};
 use weft_model::control::SOCKET;
@@ -36,6 +37,7 @@ const OOM_SCORE_ADJUST: &str = "-900";
 /// Runs a daemon until it is asked to stop.
 pub fn run(config: UpConfig, ready: Ready) -> Result<()> {
     keep_memory_private()?;
+    service_manager::close_stored_on_exec();
     raise_descriptors();
     weft_kernel::limit_heaps();
 

@@ -27,6 +27,12 @@ pub const DNS_TCP: &str = "weft-dns-tcp";
 /// Short, because all names together are one environment variable, which may have 128 KiB.
 pub const INSIDE: &str = "names-";
 
+/// Keeps the stored descriptors from programs that this process starts.
+pub fn close_stored_on_exec() {
+    // This sets `FD_CLOEXEC`. `stored` reports its errors.
+    let _ = sd_notify::listen_fds();
+}
+
 /// Returns the stored descriptors with their names.
 pub fn stored() -> Vec<(String, Result<OwnedFd>)> {
     match sd_notify::listen_fds_with_names() {

@@ -104,3 +104,24 @@ fn only_root_can_open_the_keys_and_the_sockets() {
         );
     }
 }
+
+#[test]
+fn nft_inherits_no_tunnel_or_socket_after_a_restart() {
+    let lab = Lab::new("inherited");
+    let server = Server::boot(&lab.host("h1", &lab.subnet("a")));
+    server.run(&[&Host::binary("weft"), "install"]).ok();
+    server.sh("weft up --esp never").ok();
+
+    let spy = "#!/bin/sh\nls -l /proc/self/fd >>/tmp/inherited\nexec /tmp/nft \"$@\"\n";
+    server.write("/tmp/spy", spy);
+    server
+        .sh("cp /usr/sbin/nft /tmp && chmod +x /tmp/spy && mount --bind /tmp/spy /usr/sbin/nft")
+        .ok();
+    server.sh("systemctl restart weft").ok();
+
+    let inherited = server.sh("cat /tmp/inherited").ok();
+    assert!(inherited.contains("pipe:"), "{inherited}");
+    for kind in ["socket:", "/dev/net/tun"] {
+        assert!(!inherited.contains(kind), "{inherited}");
+    }
+}
