@@ -281,8 +281,7 @@ impl Driver {
             ours.map(|ours| ours.network.clone()).collect()
         };
 
-        let state = &inspected.state;
-        let pid = state.running.then_some(state.pid);
+        let pid = inspected.state.process();
         self.restore_kept(&inspected.id, pid, &networks).await
     }
 

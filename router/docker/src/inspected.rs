@@ -120,6 +120,13 @@ pub(super) struct State {
     pub(super) started_at: String,
 }
 
+impl State {
+    /// Between two restarts, a container counts as running, but has no process.
+    pub(super) fn process(&self) -> Option<u32> {
+        (self.running && self.pid != 0).then_some(self.pid)
+    }
+}
+
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct NetworkSettings {
@@ -418,6 +425,13 @@ mod tests {
 
     fn inspected(text: &str) -> Inspected {
         serde_json::from_str(text).unwrap()
+    }
+
+    #[test]
+    fn container_between_two_restarts_has_no_process() {
+        let state = |pid| serde_json::from_value::<State>(json!({"Running": true, "Pid": pid}));
+        assert_eq!(state(0).unwrap().process(), None);
+        assert_eq!(state(42).unwrap().process(), Some(42));
     }
 
     fn record_labels(container: &Inspected, joined: &Joined) -> BTreeMap<String, String> {
