@@ -54,8 +54,15 @@ impl Driver {
         };
 
         engine.ok_or_else(|| {
-            let text = "weft finds no running Docker on this host; start Docker, and if weft's \
-                network driver is off: weft up --docker on";
+            // The lock is held only during requests to an engine.
+            let engine = self.state.engine.try_lock();
+            let text = if engine.is_ok_and(|engine| engine.is_none()) {
+                "weft finds no running Docker on this host; start Docker, and if weft's network \
+                 driver is off: weft up --docker on"
+            } else {
+                "Docker runs, but has not yet answered weft's requests for networks and \
+                 containers; try again, or see: weft status"
+            };
             ApiError::new(ErrorKind::Unavailable, text)
         })
     }

@@ -1,9 +1,13 @@
 //! Engine and daemon start in any order and stop at any time; afterwards containers find each other
 //! again.
 
+use std::os::unix::net::UnixListener;
+use std::time::Duration;
+
 use weft_lab::{Engine, Lab, Spawned, wait_for_answers};
 
 use super::docker::{Engines, address, is_published, reaches};
+use super::projects::Project;
 use crate::config::advice;
 
 const ALWAYS: [&str; 4] = ["--network", "weft", "--restart", "always"];
@@ -174,4 +178,31 @@ fn a_container_is_reached_at_its_address_for_as_long_as_it_exists() {
         let listed = engines.scene.h2.weft(&["ps", "--json"]).json();
         listed.as_array().map(Vec::len) == Some(3)
     });
+}
+
+#[test]
+fn compose_tells_a_docker_that_waits_for_the_driver_from_one_that_is_not_used() {
+    let lab = Lab::new("no-driver");
+    let host = lab.host("h1", &lab.subnet("a"));
+    Engine::docker(&host, &[]).stop();
+
+    // In place of weft's driver, this engine finds one that never answers.
+    let plugins = host.dir().join("plugins");
+    std::fs::create_dir(&plugins).unwrap();
+    let _silent = UnixListener::bind(plugins.join("weft.sock")).unwrap();
+    let script = "mount --mkdir --bind \"$0\" /run/docker/plugins && exec dockerd";
+    let plugins = plugins.to_str().unwrap();
+    let mut engine = host.spawn(
+        "cut-off",
+        &["unshare", "--mount", "sh", "-c", script, plugins],
+    );
+    engine.wait_for("API listen on", Duration::from_secs(30));
+
+    let project = Project::new(&host, "shop", "services: {web: {image: web}}");
+    for (docker, expected) in [("off", "--docker on"), ("on", "Docker runs, but")] {
+        host.up(&["--docker", docker]);
+        let refusal = project.run("weft compose up -d").fails_with(1);
+        assert!(refusal.contains(expected), "{refusal}");
+        host.weft(&["down"]).ok();
+    }
 }
