@@ -131,6 +131,14 @@ impl Host {
         *lock(&self.0.v4)
     }
 
+    /// Waits for the end of duplicate address detection, which takes up to 2 s on a new link.
+    pub fn wait_for_addresses(&self) {
+        wait_until("no address is tentative", 10, || {
+            let tentative = self.run(&["ip", "-6", "-o", "addr", "show", "tentative"]);
+            tentative.stdout.is_empty()
+        });
+    }
+
     /// Replaces its IPv4 address with the next free one, like a DHCP client with a new lease.
     pub(crate) fn renew_lease(&self) {
         let (new, _) = self.0.subnet.next();

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-use crate::command::wait_until;
 use crate::host::Host;
 
 /// Output by command.
@@ -46,10 +45,7 @@ impl Snapshot {
     /// Duplicate address detection on the lab's own links must have finished, because the kernel
     /// changes their state at its end.
     pub fn take(host: &Host) -> Self {
-        wait_until("no address is tentative", 10, || {
-            let tentative = host.run(&["ip", "-6", "-o", "addr", "show", "tentative"]);
-            tentative.stdout.is_empty()
-        });
+        host.wait_for_addresses();
         let lab = host.dir().parent().unwrap_or(host.dir());
         let mut all = BTreeMap::new();
         for command in COMMANDS {

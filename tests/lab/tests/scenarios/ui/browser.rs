@@ -41,6 +41,9 @@ pub(super) struct Browser {
 
 impl Browser {
     pub(super) fn open(host: &Host) -> Self {
+        // Chromium aborts its requests when the host gets an address (ERR_NETWORK_CHANGED).
+        host.wait_for_addresses();
+
         let mut driver = host.spawn("chromedriver", &["chromedriver", "--port=9515"]);
         driver.wait_for("started successfully", Duration::from_secs(20));
         let profile = tempfile::tempdir_in(host.dir()).unwrap();
@@ -99,7 +102,12 @@ impl Browser {
         );
         let end = Instant::now() + Duration::from_secs(30);
         while self.script(&script) != true {
-            assert!(Instant::now() < end, "no link {start}: {}", self.text());
+            assert!(
+                Instant::now() < end,
+                "no link {start}: {}\n{:#?}",
+                self.text(),
+                self.complaints()
+            );
             std::thread::sleep(Duration::from_millis(100));
         }
     }
