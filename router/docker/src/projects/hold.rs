@@ -57,8 +57,8 @@ impl Driver {
             // The lock is held only during requests to an engine.
             let engine = self.state.engine.try_lock();
             let text = if engine.is_ok_and(|engine| engine.is_none()) {
-                "weft finds no running Docker on this host; start Docker, and if weft's network \
-                 driver is off: weft up --docker on"
+                "weft is not connected to Docker; start Docker and try again, and if weft's \
+                 network driver is off: weft up --docker on"
             } else {
                 "Docker runs, but has not yet answered weft's requests for networks and \
                  containers; try again, or see: weft status"
