@@ -420,6 +420,7 @@ impl Driver {
                 continue;
             };
             if inspected.waits_for_weft() {
+                let _starting = self.state.starting.lock().await;
                 info!(
                     container = inspected.name,
                     "starting a container that failed while weft was not ready"

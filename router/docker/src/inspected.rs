@@ -22,10 +22,12 @@ use super::networks::PREDEFINED;
 const MAX_FULL_NAMES: usize = 300;
 /// Parts of Docker's errors for containers that failed to start because weft was not ready. The
 /// last three are from earlier versions of weft, whose errors Docker may still have.
-const NOT_READY: [&str; 8] = [
+const NOT_READY: [&str; 10] = [
     "weft is not running on this host",
     "weft is still starting",
     "weft did not answer in time",
+    "weft: the daemon is stopping",
+    "weft: can't read Docker's request: EOF",
     "plugin \"weft\" not found",
     "plugins/weft.sock",
     "weft does not run on this host",
@@ -513,6 +515,9 @@ mod tests {
         for error in [AWAY, NO_ANSWER, NOT_YET] {
             assert!(failed("always", error), "{error}");
         }
+        let no_body = serde_json::from_slice::<()>(b"").unwrap_err();
+        let repeated = format!("remote: weft: can't read Docker's request: {no_body}");
+        assert!(failed("always", &repeated));
         let by_older_weft = "remote: weft: weft had no answer in time; where its restart policy";
         assert!(failed("always", by_older_weft));
         assert!(

@@ -66,7 +66,7 @@ use weft_host::store::disk::Disk;
 
 pub use away::{COMMAND, FORGET, forget_networks, serve};
 pub use networks::Disconnected;
-pub use state::DockerState;
+pub use state::{DockerState, PausedStarts};
 pub use watch::{open_socket, watch};
 
 /// Address space of the driver, as reported to engines.

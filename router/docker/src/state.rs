@@ -7,6 +7,7 @@ mod projects;
 mod replicas;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use weft_core::store::{Batch, Stored};
@@ -24,6 +25,12 @@ pub(super) use networks::{EngineNetwork, NetworkRole, Networks, Role};
 use projects::Projects;
 pub(super) use projects::is_in_cluster;
 use replicas::Replicas;
+
+/// How long a daemon that ends waits for a container that it is starting.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// While this exists, weft starts no waiting container.
+pub type PausedStarts<'a> = tokio::sync::MutexGuard<'a, ()>;
 
 #[derive(Debug, Default)]
 pub struct DockerState {
@@ -44,6 +51,8 @@ pub struct DockerState {
     pub(super) announcing: tokio::sync::Mutex<()>,
     /// Locked while a command claims homes.
     pub(super) claiming: tokio::sync::Mutex<()>,
+    /// Locked while weft starts a container that has waited for it.
+    pub(super) starting: tokio::sync::Mutex<()>,
     /// Signals that the engine may have deleted volumes.
     pub(super) deletions: tokio::sync::Notify,
 }
@@ -58,6 +67,14 @@ impl DockerState {
             scopes: Mutex::new(Scopes::restore(stored)),
             ..Self::default()
         }
+    }
+
+    /// Waits for the container that weft is starting. Docker repeats an interrupted request without
+    /// its body, so that start would fail. Returns `None` after a timeout.
+    pub async fn pause_starts(&self) -> Option<PausedStarts<'_>> {
+        tokio::time::timeout(START_TIMEOUT, self.starting.lock())
+            .await
+            .ok()
     }
 
     pub(super) fn projects(&self) -> MutexGuard<'_, Projects> {

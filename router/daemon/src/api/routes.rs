@@ -586,6 +586,7 @@ async fn remove_name(
 }
 
 async fn down(daemon: Shared) -> Answer {
+    let _paused = daemon.docker.pause_starts().await;
     if let Err(error) = daemon.docker.remove_unused_networks().await {
         warn!(%error, "can't remove the cluster's networks from Docker");
     }

@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use tracing::{error, info, warn};
 use weft_carrier::{Carrier, GroupFrame};
 use weft_core::node::Command;
+use weft_docker::PausedStarts;
 use weft_host::attach::engines;
 use weft_host::config::{UpConfig, kernel_hostname, machine_name};
 use weft_host::core_thread::{Message, Notice};
@@ -157,7 +158,8 @@ pub(super) async fn serve(
     service_manager::ready();
     ready.up(summary);
 
-    let exit = main_loop(&daemon, signals, &mut notices, &control, &mut name_server).await;
+    let (exit, _paused) =
+        main_loop(&daemon, signals, &mut notices, &control, &mut name_server).await;
 
     daemon.attacher().close();
     daemon.docker_api.close().await;
@@ -187,7 +189,7 @@ pub(super) async fn serve(
     daemon.event_log.report(&EventKind::Stopped);
     service_manager::stopping();
     finish(
-        daemon,
+        &daemon,
         notices,
         tasks,
         underway,
@@ -312,48 +314,57 @@ fn spawn_change_watchers(
     watch
 }
 
-async fn main_loop(
-    daemon: &Arc<Daemon>,
+async fn main_loop<'a>(
+    daemon: &'a Arc<Daemon>,
     signals: &mut Signals,
     notices: &mut mpsc::UnboundedReceiver<Notice>,
     control: &ControlSocket,
     name_server: &mut NameServer,
-) -> Exit {
+) -> (Exit, Option<PausedStarts<'a>>) {
     let progress = Deadline::of_loop("main");
     loop {
         progress.renew(PROGRESS_INTERVAL);
         tokio::select! {
             () = tokio::time::sleep(PROGRESS_INTERVAL) => {}
             () = signals.received() => {
-                daemon.names_inside.private.inspected().await;
-                return Exit::Requested;
+                let paused = finish_starts(daemon).await;
+                return (Exit::Requested, paused);
             }
             () = daemon.stop.requested() => {
                 let Some(successor) = daemon.stop.take_successor() else {
-                    return Exit::Requested;
+                    return (Exit::Requested, None);
                 };
-                daemon.names_inside.private.inspected().await;
+                let paused = finish_starts(daemon).await;
                 match duplicate_descriptors(daemon, control, &name_server.sockets).await {
-                    Ok(inheritance) => return Exit::HandOver(successor, Box::new(inheritance)),
+                    Ok(inheritance) => {
+                        return (Exit::HandOver(successor, Box::new(inheritance)), paused);
+                    }
                     Err(error) => warn!(%error, "can't hand over to another daemon"),
                 }
             }
             () = name_server.handle.failed() => {
                 warn!("the name server failed; restarting it");
                 if let Err(error) = name_server.restart(daemon) {
-                    return Exit::Failed(error);
+                    return (Exit::Failed(error), None);
                 }
             }
             notice = notices.recv() => {
                 let Some(notice) = notice else {
-                    return Exit::Failed(anyhow!("the core thread ended"));
+                    return (Exit::Failed(anyhow!("the core thread ended")), None);
                 };
                 if let Err(error) = handle_notice(daemon, notice).await {
-                    return Exit::Failed(error);
+                    return (Exit::Failed(error), None);
                 }
             }
         }
     }
+}
+
+/// Waits for Docker's starting containers before the daemon ends.
+async fn finish_starts(daemon: &Daemon) -> Option<PausedStarts<'_>> {
+    let paused = daemon.docker.pause_starts().await;
+    daemon.names_inside.private.inspected().await;
+    paused
 }
 
 /// Handles a notice from the core. An error ends the daemon.
@@ -444,7 +455,7 @@ async fn stop_for_successor(
 }
 
 async fn finish(
-    daemon: Arc<Daemon>,
+    daemon: &Daemon,
     mut notices: mpsc::UnboundedReceiver<Notice>,
     mut tasks: JoinSet<()>,
     mut underway: Underway,

@@ -324,6 +324,7 @@ impl Driver {
             }
         }
         for container in ids {
+            let _starting = self.state.starting.lock().await;
             if let Err(error) = engine.start(&container).await {
                 warn!(container, %error, "can't start a container after an interrupted move");
             }

@@ -81,6 +81,34 @@ fn docker_waits_for_weft_neither_at_boot_nor_while_it_is_down_nor_when_it_is_gon
 }
 
 #[test]
+fn restarts_of_weft_interrupt_no_start_of_a_waiting_container() {
+    let lab = Lab::new("waiting");
+    let mut server = Server::with_docker(&lab.host("h1", &lab.subnet("a")));
+    server.has_image("lab", "web", 80);
+    server.run(&[&Host::binary("weft"), "install"]).ok();
+    server.sh("weft up --esp never").ok();
+    lab.wait("Docker has the network", 60, || {
+        server.sh("docker network inspect weft").is_ok()
+    });
+    for _ in 0..8 {
+        server
+            .sh("docker run -d --restart always --network weft lab")
+            .ok();
+    }
+    server.sh("weft down --yes").ok();
+    server.reboot();
+
+    // The first daemon hands over to the unit's, and that one gets a signal.
+    server.sh("weft up && weft restart").ok();
+    lab.wait("all containers run", 60, || {
+        server.sh("docker ps --quiet").ok().lines().count() == 8
+    });
+    docker_did_not_wait(&server);
+    let log = server.sh("journalctl --unit docker --no-pager").ok();
+    assert!(!log.contains("/start returned error"), "{log}");
+}
+
+#[test]
 fn weft_does_not_start_a_stopped_engine() {
     let lab = Lab::new("stopped-engine");
     let server = Server::with_docker(&lab.host("h1", &lab.subnet("a")));
