@@ -283,6 +283,16 @@ fn move_leaves_no_container_stopped() {
     });
 }
 
+/// Runs `up` for a service, and pauses it for the shell command `meet` once it has read the file.
+/// On a busy machine, two hosts would otherwise begin to plan seconds apart.
+fn up_after(project: &Project, service: &str, meet: &str) {
+    // With a context, weft's last step before the plan is `docker info`.
+    let docker = format!("#!/bin/sh -e\n/usr/bin/docker \"$@\"\ntest \"$1\" != info || {meet}\n");
+    std::fs::write(project.dir.join("docker"), docker).unwrap();
+    let up = "chmod +x docker; PATH=$PWD:$PATH DOCKER_CONTEXT=default weft compose up -d";
+    project.run(&format!("{up} {service}")).ok();
+}
+
 #[test]
 fn hosts_that_start_at_the_same_moment_get_one_network_and_one_database() {
     let engines = two_hosts("project-race");
@@ -291,9 +301,10 @@ fn hosts_that_start_at_the_same_moment_get_one_network_and_one_database() {
           db: { image: server, command: db }
           web: { image: server, command: web, depends_on: [db] }";
         let [one, two] = &Project::on_both(&engines, &format!("race{round}"), file);
+        let pipe = one.run("mkfifo pipe; realpath pipe").ok();
         std::thread::scope(|scope| {
-            scope.spawn(|| one.run("weft compose up -d db").ok());
-            two.run("weft compose up -d web").ok();
+            scope.spawn(|| up_after(one, "db", &format!(": >{pipe}")));
+            up_after(two, "web", &format!(": <{pipe}"));
         });
 
         assert_eq!([one.services(), two.services()], ["db", "web"]);
