@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::sys::resource::{Resource, getrlimit};
 use parking_lot::Mutex;
@@ -30,6 +30,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_RELAYS: usize = 8192;
 /// Limit for UDP clients of one published port.
 const UDP_CLIENTS: usize = 1024;
+/// How long a UDP port counts as full after a client found no free slot. Clients that replace others
+/// and then leave, such as the test packet of `weft why`, free single slots.
+const FULL_FOR: Duration = Duration::from_secs(10);
 
 /// Buffer for each direction, in bytes. Less would reduce throughput, more would cost memory.
 const BUFFER: usize = 32 * 1024;
@@ -54,6 +57,7 @@ pub struct Relays {
 #[derive(Debug)]
 struct LimitInUse {
     slots: Weak<Semaphore>,
+    last_full: Arc<Mutex<Option<Instant>>>,
     proto: Proto,
     port: Option<u16>,
 }
@@ -61,6 +65,11 @@ struct LimitInUse {
 impl LimitInUse {
     fn free_slots(&self) -> Option<usize> {
         Some(self.slots.upgrade()?.available_permits())
+    }
+
+    fn is_full(&self, now: Instant) -> bool {
+        let was_full = self.last_full.lock().is_some_and(|at| now < at + FULL_FOR);
+        self.free_slots().is_some_and(|free| free == 0 || was_full)
     }
 }
 
@@ -94,16 +103,23 @@ struct Relayed {
 
 /// Limit for the connections of one published port or container.
 #[derive(Clone)]
-pub(super) struct PortLimit(Arc<Semaphore>);
+pub(super) struct PortLimit {
+    slots: Arc<Semaphore>,
+    last_full: Arc<Mutex<Option<Instant>>>,
+}
 
 impl PortLimit {
     /// Returns a slot for one more client, or `None` if all are in use.
     pub(super) fn try_acquire(&self) -> Option<OwnedSemaphorePermit> {
-        self.0.clone().try_acquire_owned().ok()
+        let slot = self.slots.clone().try_acquire_owned().ok();
+        if slot.is_none() {
+            *self.last_full.lock() = Some(Instant::now());
+        }
+        slot
     }
 
     pub(super) async fn acquire(&self) -> Option<OwnedSemaphorePermit> {
-        self.0.clone().acquire_owned().await.ok()
+        self.slots.clone().acquire_owned().await.ok()
     }
 }
 
@@ -129,15 +145,17 @@ impl Relays {
 
     fn new_limit(&self, name: String, proto: Proto, port: Option<u16>, max: usize) -> PortLimit {
         let slots = Arc::new(Semaphore::new(max));
+        let last_full = Arc::new(Mutex::new(None));
         let mut port_limits = self.port_limits.lock();
         port_limits.retain(|_, limit| limit.slots.strong_count() > 0);
         let limit = LimitInUse {
             slots: Arc::downgrade(&slots),
+            last_full: last_full.clone(),
             port,
             proto,
         };
         port_limits.insert(name, limit);
-        PortLimit(slots)
+        PortLimit { slots, last_full }
     }
 
     /// Warnings for ports and containers that have reached their limit.
@@ -145,7 +163,7 @@ impl Relays {
         let port_limits = self.port_limits.lock();
         port_limits
             .iter()
-            .filter(|(_, limit)| limit.free_slots() == Some(0))
+            .filter(|(_, limit)| limit.is_full(Instant::now()))
             .map(|(name, limit)| match limit.proto {
                 Proto::Tcp => DaemonWarning::RelaysFull {
                     of: name.clone(),
@@ -296,6 +314,21 @@ mod tests {
         assert_eq!(max_relays(u64::MAX, u64::MAX), MAX_RELAYS);
     }
 
+    #[test]
+    fn udp_port_counts_as_full_while_clients_replace_each_other() {
+        let relays = Relays::default();
+        let port = relays.limit_for_port("dns".to_owned(), Published::one(Proto::Udp, None, 53));
+        let is_full = |at| relays.port_limits.lock()["dns"].is_full(at);
+        let start = Instant::now();
+        assert!(!is_full(start));
+
+        let mut slots: Vec<_> = std::iter::from_fn(|| port.try_acquire()).collect();
+        assert!(is_full(Instant::now() + FULL_FOR));
+        slots.pop();
+        assert!(is_full(start));
+        assert!(!is_full(Instant::now() + FULL_FOR));
+    }
+
     #[tokio::test]
     async fn one_port_leaves_room_for_others() {
         let relays = Relays::default();
@@ -304,7 +337,7 @@ mod tests {
         for _ in 0..relays.limit_of_one {
             slots.push(relays.begin(relays.slots(&leaking).await.unwrap()));
         }
-        assert_eq!(leaking.0.available_permits(), 0);
+        assert_eq!(leaking.slots.available_permits(), 0);
         let [DaemonWarning::RelaysFull { of, .. }] = &relays.warnings()[..] else {
             panic!("{:?}", relays.warnings())
         };
