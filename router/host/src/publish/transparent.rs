@@ -171,6 +171,10 @@ struct Flow {
     local_ip: IpAddr,
 }
 
+/// Returns packets to the port's own loop. Between `bind` and `connect`, the socket of one client
+/// receives those of all new clients.
+type Strays = mpsc::Sender<(Flow, Vec<u8>)>;
+
 struct FlowRelay {
     queue: mpsc::Sender<Vec<u8>>,
     last_packet: Arc<Mutex<Instant>>,
@@ -224,6 +228,7 @@ async fn carry(
     let port = socket.local_addr()?.port();
     let mut known: BTreeMap<Flow, FlowRelay> = BTreeMap::new();
     let mut buffer = vec![0; MAX_DATAGRAM];
+    let (strays, mut returned) = mpsc::channel(MAX_QUEUED);
     let mut targets = changes.borrow_and_update().clone();
     loop {
         let received = socket.async_io(Interest::READABLE, || receive(&socket, &mut buffer));
@@ -240,16 +245,16 @@ async fn carry(
                 continue;
             }
             Some(_) = tasks.join_next() => continue,
+            stray = returned.recv() => stray,
             received = received => received?,
         };
-        let Some((flow, length)) = received else {
+        let Some((flow, datagram)) = received else {
             continue;
         };
         let Some(target) = targets.at(Some(flow.local_ip)) else {
             continue;
         };
 
-        let datagram = buffer[..length].to_vec();
         if let Some(client) = known.get(&flow).filter(|client| !client.queue.is_closed()) {
             // Packets beyond the limit are dropped.
             let _ = client.queue.try_send(datagram);
@@ -277,6 +282,7 @@ async fn carry(
             target,
             clients.clone(),
             queued,
+            strays.clone(),
             last_packet.clone(),
         );
         let task = tasks.spawn(async move {
@@ -297,7 +303,7 @@ async fn carry(
 }
 
 /// Receives a packet with its source and destination.
-fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<Option<(Flow, usize)>> {
+fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<Option<(Flow, Vec<u8>)>> {
     let mut space = nix::cmsg_space!(libc::in6_pktinfo);
     let mut parts = [IoSliceMut::new(buffer)];
     let message = recvmsg::<SockaddrStorage>(
@@ -319,7 +325,8 @@ fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<Option<(Flow, us
         client: canonical(from),
         local_ip: to.to_canonical(),
     });
-    Ok(flow.map(|flow| (flow, message.bytes)))
+    let length = message.bytes;
+    Ok(flow.map(|flow| (flow, buffer[..length].to_vec())))
 }
 
 /// Relays packets in both directions until neither side has sent any for a while.
@@ -329,6 +336,7 @@ async fn relay_client(
     target: Target,
     clients: Clients,
     mut queued: mpsc::Receiver<Vec<u8>>,
+    strays: Strays,
     last_packet: Arc<Mutex<Instant>>,
 ) -> io::Result<()> {
     let target = target.for_client(client.ip());
@@ -357,7 +365,15 @@ async fn relay_client(
                 // The port is no longer published, or has another target.
                 None => return Ok(()),
             },
-            length = outside.recv(&mut up) => drop(server.send(&up[..length?]).await?),
+            received = outside.recv_from(&mut up) => {
+                let (length, sender) = received?;
+                let flow = Flow { client: canonical(sender), local_ip };
+                if flow.client == client {
+                    server.send(&up[..length]).await?;
+                } else if strays.send((flow, up[..length].to_vec())).await.is_err() {
+                    return Ok(());
+                }
+            }
             length = server.recv(&mut down) => drop(outside.send(&down[..length?]).await?),
             () = tokio::time::sleep(IDLE_TIMEOUT) => return Ok(()),
         }
@@ -380,7 +396,59 @@ fn into_async(socket: Socket) -> io::Result<UdpSocket> {
 
 #[cfg(test)]
 mod tests {
+    use weft_model::ClusterId;
+    use weft_model::objects::Published;
+
+    use super::super::relays::Relays;
     use super::*;
+
+    /// Returns the address of a relayed port with an echo server. It closes with the sender.
+    async fn relayed_echo() -> (SocketAddr, watch::Sender<Targets>) {
+        let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &ClusterId([0; 16])).unwrap();
+        let target = Target::new(plan, server.local_addr().unwrap());
+        tokio::spawn(async move {
+            let mut buffer = [0];
+            while let Ok((_, client)) = server.recv_from(&mut buffer).await {
+                server.send_to(&buffer, client).await.unwrap();
+            }
+        });
+
+        let socket = StdUdpSocket::bind("127.0.0.1:0").unwrap();
+        let address = socket.local_addr().unwrap();
+        let port = Published::one(Proto::Udp, None, address.port());
+        let (open, targets) = watch::channel(Targets::only(target));
+        let vacancy = Vacancy::new(port, Arc::default());
+        let limit = Relays::default().limit_for_port("echo".to_owned(), port);
+        tokio::spawn(relay_datagrams(
+            socket.into(),
+            targets,
+            Clients::All,
+            vacancy,
+            limit,
+        ));
+        (address, open)
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn simultaneous_new_udp_clients_get_their_own_answers() {
+        for _ in 0..50 {
+            let (address, _open) = relayed_echo().await;
+            let mut clients = Vec::new();
+            for number in 0..80 {
+                let client = StdUdpSocket::bind("127.0.0.1:0").unwrap();
+                client.set_read_timeout(Some(IDLE_TIMEOUT)).unwrap();
+                client.send_to(&[number], address).unwrap();
+                clients.push((number, client));
+            }
+
+            for (number, client) in &clients {
+                let mut answer = [0];
+                client.recv(&mut answer).unwrap();
+                assert_eq!(answer, [*number]);
+            }
+        }
+    }
 
     #[test]
     fn an_outside_ipv6_client_never_connects_as_the_host() {
