@@ -83,8 +83,8 @@ const PROJECT_DIRECTORY_LABEL: &str = "com.docker.compose.project.working_dir";
 
 /// Error returned to an engine if an answer takes too long, such as while weft starts and waits for
 /// other hosts.
-const NO_ANSWER: &str = "weft did not answer in time; containers with a restart policy \
-    will start later";
+const NO_ANSWER: &str = "weft did not answer in time; try again (containers with a restart \
+    policy also start after each start of weft)";
 /// Error returned to an engine that calls before weft is ready.
 const NOT_YET: &str = "weft is still starting; containers with a restart policy \
     will start afterwards";
