@@ -52,6 +52,17 @@ impl Pair {
     }
 }
 
+/// The lab's own report does not look into servers.
+impl Drop for Pair {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let report = "weft status; weft ps; docker inspect --format '{{.Name}} {{json .State}}' $(docker ps -aq)
+                          journalctl --unit weft --unit docker --no-pager | tail -n 200";
+            println!("{}\n{}", self.h1.sh(report), self.h2.sh(report));
+        }
+    }
+}
+
 /// Docker retries a network driver that does not answer for a quarter of a minute each time.
 fn docker_did_not_wait(server: &Server) {
     let log = server.sh("journalctl --unit docker --no-pager").ok();
@@ -214,10 +225,4 @@ fn containers_keep_their_addresses_when_the_power_fails() {
         names.iter().for_each(|name| answers(&pair, name, name));
         assert_eq!(names.map(|name| address(&pair, name)), before);
     }
-    println!("{}", pair.h1.run(&["weft", "ps"]));
-    println!(
-        "{}",
-        pair.h1
-            .sh("journalctl --unit weft --no-pager -b | tail -n 60")
-    );
 }
