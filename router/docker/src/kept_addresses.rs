@@ -117,15 +117,10 @@ impl Driver {
         let Some(pid) = pid else {
             return BTreeMap::new();
         };
-        if stored
-            .iter()
-            .any(|a| a.pid() != Some(pid) || a.namespace().is_none())
-        {
-            self.attacher.restart(&stored, pid).await;
-            stored = self.stored(container);
-        }
+        // The stored process id says nothing: after a boot, a container often gets the same one.
+        self.attacher.restart(&stored, pid).await;
 
-        stored.retain(|a| a.namespace().is_some());
+        stored.retain(|a| !self.attacher.read(|life| life.has_ended(&a.attached.id)));
         let additional = stored
             .into_iter()
             .map(|a| (a.attached.network, a.attached.id));

@@ -56,6 +56,12 @@ impl Life {
         Ok(Some(endpoint))
     }
 
+    /// Whether the endpoint has no running container any more, and so accepts no names.
+    pub fn has_ended(&self, id: &EndpointId) -> bool {
+        let entry = self.entries.get(id);
+        entry.is_none_or(|entry| entry.phase.has_ended())
+    }
+
     /// Returns the endpoint with this address, if Docker has reserved but not assigned it.
     pub fn reserved(&self, ip: Ipv4Addr) -> Option<Endpoint> {
         let unassigned = self

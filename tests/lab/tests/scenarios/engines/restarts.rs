@@ -69,6 +69,48 @@ fn containers_come_back_whichever_starts_first() {
     reaches(&engines.scene.lab, on_h2, "job", "job");
 }
 
+#[test]
+fn a_container_with_its_former_process_id_gets_its_name_and_address() {
+    let lab = Lab::new("docker-pid");
+    let h1 = lab.host("h1", &lab.subnet("a"));
+    let runtime = h1.dir().join("runtime").display().to_string();
+    // As after a boot, the ids of this host's processes begin at the same number each time.
+    let script = r#"#!/bin/sh
+        case " $* " in *" create "*) ;; *) exec runc "$@" ;; esac
+        echo 20000 >/proc/sys/kernel/ns_last_pid
+        GOMAXPROCS=1 runc "$@" && echo 1000 >/proc/sys/kernel/ns_last_pid"#;
+    h1.run_with(&["install", "/dev/stdin", &runtime], script.as_bytes())
+        .ok();
+    let engine = Engine::docker(&h1, &[&format!("--add-runtime=boot={runtime}")]);
+    h1.up(&[]);
+    lab.wait("Docker has weft's network", 30, || {
+        engine.run(&["network", "inspect", "weft"]).is_ok()
+    });
+
+    // Beside a stopped container, weft can't tell which one starts, and adds the old address later.
+    engine
+        .run(&["create", "--network=weft", "lab", "true"])
+        .ok();
+    engine.serve("client", &["--network=weft"]);
+    engine.serve("web", &["--network=weft", "--runtime=boot"]);
+    let client = (&engine, "client", "weft");
+    let first_address = address(&engine, "web", "weft");
+    reaches(&lab, client, "web", "web");
+
+    // Threads of other programs take a varying number of ids.
+    let mut previous = String::new();
+    let has_repeated = (0..500).any(|_| {
+        engine.run(&["restart", "-t", "0", "web"]).ok();
+        reaches(&lab, client, &first_address, "web");
+        reaches(&lab, client, "web", "web");
+        let pid = engine
+            .run(&["inspect", "--format={{.State.Pid}}", "web"])
+            .ok();
+        std::mem::replace(&mut previous, pid.clone()) == pid
+    });
+    assert!(has_repeated, "each start had another process id");
+}
+
 /// A connection between the containers.
 fn hold(lab: &Lab, from: &Engine, to: &str) -> Spawned {
     let to = format!("{to}:80");
