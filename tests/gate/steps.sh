@@ -275,7 +275,7 @@ step_booted() {
     local package old module code=0
     needs_root && packaging/need "${compiler_packages[@]}" "${host_packages[@]}" || return
     packaging/need qemu-system-x86_64:qemu-system-x86 mmdebstrap:mmdebstrap ssh:openssh-client mkfs.ext4:e2fsprogs || return
-    tests/released && package=$(packaging/deb) || return
+    tests/released 0.6.0 && package=$(packaging/deb) || return
     old=$(CARGO_TARGET_DIR=$work DPKG_DEB_COMPRESSOR_LEVEL=1 packaging/deb --built "$target/released/0.6.0") || return
     for module in ${WEFT_BOOTED:-apparmor selinux}; do
         echo "round: WEFT_BOOTED=$module"
