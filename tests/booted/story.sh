@@ -9,6 +9,7 @@ story=(
     several_queues_carry_udp
     esp_carries_the_project
     project_returns_after_a_reboot
+    docker_gets_an_answer_while_weft_is_down
     purge_leaves_nothing
     kernels_report_no_fault_or_denial
 )
@@ -65,6 +66,12 @@ project_returns_after_a_reboot() {
     both wait_for_carrier esp
     check_project esp
     both check_health
+}
+
+docker_gets_an_answer_while_weft_is_down() {
+    on h2 'weft compose stop; weft down --yes; systemctl restart docker'
+    on h2 '! docker run --rm --network weft busybox true 2>&1' | grep 'weft is not running on this host'
+    on h2 'weft up'
 }
 
 purge_leaves_nothing() {

@@ -35,7 +35,7 @@ const UNITS: [(&str, &str); 3] = [
     ),
 ];
 /// Examples that the docs mention, by their path below `examples`.
-const EXAMPLES: [(&str, &str); 17] = [
+const EXAMPLES: [(&str, &str); 18] = [
     (
         "ansible/weft.yml",
         include_str!("../../../examples/ansible/weft.yml"),
@@ -97,6 +97,7 @@ const EXAMPLES: [(&str, &str); 17] = [
         "traefik/compose.yaml",
         include_str!("../../../examples/traefik/compose.yaml"),
     ),
+    ("weft.cil", include_str!("../../../examples/weft.cil")),
     ("weft.toml", include_str!("../../../examples/weft.toml")),
 ];
 const UNITS_BELOW_PREFIX: &str = "lib/systemd/system";
