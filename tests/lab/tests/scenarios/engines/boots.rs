@@ -1,6 +1,8 @@
 //! Servers with systemd, Docker and weft's package are rebooted, and weft is restarted, stopped and
 //! removed.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use weft_lab::{Host, Lab, Server};
 
 use crate::packages;
@@ -58,7 +60,10 @@ impl Drop for Pair {
         if std::thread::panicking() {
             let report = "weft status; weft ps; docker inspect --format '{{.Name}} {{json .State}}' $(docker ps -aq)
                           journalctl --unit weft --unit docker --no-pager | tail -n 200";
-            println!("{}\n{}", self.h1.sh(report), self.h2.sh(report));
+            for server in [&self.h1, &self.h2] {
+                // A server that has failed to boot causes a second panic, which would end all tests.
+                let _ = catch_unwind(AssertUnwindSafe(|| println!("{}", server.sh(report))));
+            }
         }
     }
 }
