@@ -13,6 +13,8 @@ story=(
     purge_leaves_nothing
     kernels_report_no_fault_or_denial
 )
+# It comes last, because it causes denials.
+[[ $module != selinux ]] || story+=(status_names_the_missing_module)
 
 machines_boot_with_the_security_module() {
     both wait_for_boot
@@ -44,6 +46,7 @@ upgrade_breaks_no_connection() {
     local connection
     exec {connection}<>"/dev/tcp/${ipv4[h1]}/7007"
     check_echo "$connection"
+    upgraded_at=$(on h1 'date +%s')
     install_package h1 "$package"
     on h1 'cmp /usr/bin/weft "/proc/$(systemctl show --value --property MainPID weft)/exe"'
     check_echo "$connection"
@@ -70,7 +73,7 @@ project_returns_after_a_reboot() {
 
 docker_gets_an_answer_while_weft_is_down() {
     on h2 'weft compose stop; weft down --yes; systemctl restart docker'
-    on h2 '! docker run --rm --network weft busybox true 2>&1' | grep 'weft is not running on this host'
+    on h2 '! docker start shop-web-1 2>&1' | grep 'weft is not running on this host'
     on h2 'weft up'
 }
 
@@ -85,7 +88,21 @@ purge_leaves_nothing() {
 kernels_report_no_fault_or_denial() {
     expect '' "$(grep -haE 'csum failure|WARNING:|\bBUG\b|Oops|general protection fault' "$work"/*.console)"
     both save_journal
-    expect '' "$(grep -haE 'apparmor="DENIED"|avc: +denied.*(weft|"nft")' "$work"/*.journal)"
+    # 0.6.0 passes its sockets on to nft, which SELinux denies.
+    on h1 "journalctl --no-pager --since @$upgraded_at" >"$work/h1.upgraded"
+    expect '' "$(grep -haE 'apparmor="DENIED"|avc: +denied.*(weft|"nft")' "$work"/{h1.upgraded,h2.journal})"
+}
+
+status_names_the_missing_module() {
+    # The kernel takes a policy only in a single write.
+    on h2 'dd if=/root/policy-without-weft of=/sys/fs/selinux/load bs=64M'
+    install_package h2 "$package"
+    on h2 'weft up'
+    wait_until on h2 'weft status; weft status --json | grep /usr/share/doc/weft/examples/weft.cil'
+
+    on h2 'load_policy; weft restart'
+    check_health h2
+    wait_until on h2 'docker run --rm --network weft busybox true'
 }
 
 expect() { [[ $2 == "$1" ]] || die "expected \"$1\", but got \"$2\""; }

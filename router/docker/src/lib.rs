@@ -45,6 +45,7 @@ mod ports;
 mod projects;
 mod replicas;
 mod scopes;
+mod selinux;
 mod sidecars;
 mod state;
 mod stored;

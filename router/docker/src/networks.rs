@@ -18,7 +18,7 @@ use weft_model::{ErrorKind, Label, NetworkName, command};
 
 use super::engine::{Engine, encoded, escaped};
 use super::state::{DockerState, EngineNetwork, NetworkRole, Role};
-use super::{DRIVER, Driver, ENGINE_GATEWAY, WEFT_NETWORK};
+use super::{DRIVER, Driver, ENGINE_GATEWAY, WEFT_NETWORK, selinux};
 
 /// Names of the engine's predefined networks. Containers have no names there.
 pub(super) const PREDEFINED: [&str; 4] = ["bridge", "host", "none", "default"];
@@ -272,10 +272,11 @@ impl Driver {
             "Labels": labels,
         });
 
-        let error = create(engine, name, &request).await.err()?;
+        let error = format!("{:#}", create(engine, name, &request).await.err()?);
+        let advice = selinux::advice(&error).unwrap_or_default();
         Some(format!(
             "Docker containers can't join network \"{name}\", because Docker refuses to create it: \
-             {error:#}"
+             {error}{advice}"
         ))
     }
 

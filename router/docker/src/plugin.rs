@@ -25,8 +25,8 @@ use weft_host::error::ApiError;
 use weft_host::system::clients::Clients;
 use weft_model::ErrorKind;
 
-use super::Driver;
 use super::messages::{AddressRequest, NetworkRequest, PoolRequest};
+use super::{Driver, selinux};
 
 /// Directory in which engines look for drivers. The name of the file is the driver's.
 const DIRECTORY: &str = "/run/docker/plugins";
@@ -68,7 +68,8 @@ impl DriverSocket {
             bail!("another weft daemon already serves {}", path.display());
         }
 
-        fs::create_dir_all(DIRECTORY).with_context(|| format!("can't create {DIRECTORY}"))?;
+        selinux::create_directory(Path::new(DIRECTORY))
+            .with_context(|| format!("can't create {DIRECTORY}"))?;
         // Renamed into place, so that engines always find a socket.
         let new = path.with_extension(format!("{}.new", std::process::id()));
         let _ = fs::remove_file(&new);
