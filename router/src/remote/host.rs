@@ -264,25 +264,31 @@ impl<'a> Host<'a> {
 
     /// Findings of `weft doctor`.
     pub(super) fn findings(&self) -> DoctorWarnings {
-        #[derive(Deserialize)]
-        struct Diagnosis {
-            findings: Vec<DoctorWarning>,
-        }
-        #[derive(Deserialize)]
-        struct DoctorWarning {
-            code: String,
-            text: String,
-        }
-
         // The exit status is 1 if there are findings.
-        let text = self.weft("doctor --json || true", &[]).unwrap_or_default();
-        let diagnosis = serde_json::from_str::<Diagnosis>(&text);
-        let findings = diagnosis.map(|diagnosis| diagnosis.findings);
-        let findings = findings.unwrap_or_default().into_iter();
-        findings
-            .map(|finding| (finding.code, finding.text))
-            .collect()
+        findings_in(&self.weft("doctor --json || true", &[]).unwrap_or_default())
     }
+}
+
+/// Reads the output of `weft doctor --json`. The lack of a diagnosis is itself a finding.
+fn findings_in(output: &str) -> DoctorWarnings {
+    #[derive(Deserialize)]
+    struct Diagnosis {
+        findings: Vec<DoctorWarning>,
+    }
+    #[derive(Deserialize)]
+    struct DoctorWarning {
+        code: String,
+        text: String,
+    }
+
+    let Ok(Diagnosis { findings }) = serde_json::from_str(output) else {
+        let text = "the host's health is unknown, because `weft doctor` fails there";
+        return DoctorWarnings::from([("no-answer".to_owned(), text.to_owned())]);
+    };
+    findings
+        .into_iter()
+        .map(|finding| (finding.code, finding.text))
+        .collect()
 }
 
 fn output_of(output: Output) -> anyhow::Result<String> {
@@ -291,4 +297,17 @@ fn output_of(output: Output) -> anyhow::Result<String> {
         bail!("{}", last_words(&why).trim_start_matches("weft: "));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_without_a_diagnosis_is_not_healthy() {
+        assert!(findings_in(r#"{"findings": []}"#).is_empty());
+        for output in ["", r#"{"findings": ["#, r#"{"error": "failed"}"#] {
+            assert!(findings_in(output).contains_key("no-answer"), "{output}");
+        }
+    }
 }
