@@ -125,9 +125,18 @@ fn replace(
         ),
     };
     let previous = previous_program(&installed);
+    if program.is_none() {
+        host.as_root(&format!("test -e {}", quoted(&previous)), &[])
+            .context("there is no previous program")?;
+    }
 
-    let before = host.status()?;
-    let before = before.context("weft is not running; start it with: weft up")?;
+    let before = host.status()?.with_context(|| match program {
+        Some(_) => "weft is not running; start it with: weft up".to_owned(),
+        None => format!(
+            "weft is not running; to go back, run on that host: {} && weft up",
+            install_command(host, &previous)
+        ),
+    })?;
     let known = Baseline {
         findings: host.findings(),
         version: &before.version,
@@ -135,10 +144,8 @@ fn replace(
     };
 
     let Some(program) = program else {
-        host.as_root(&format!("test -e {}", quoted(&previous)), &[])
-            .context("there is no previous program")?;
-        copy(host, &previous, &installed)?;
-        let (status, warnings) = change_over(host, &before, &known)?;
+        go_back(host, &installed, &before)?;
+        let (status, warnings) = check(host, &before, &known)?;
         return Ok((status, warnings, "went back"));
     };
     // They differ after an upgrade that was interrupted.
@@ -154,19 +161,55 @@ fn replace(
 
     let changed = known
         .compare(&before.version, host.findings())
-        .and_then(|_| change_over(host, &before, &known));
+        .and_then(|_| restart(host))
+        .and_then(|()| check(host, &before, &known));
     if let Err(error) = changed {
         report(
             &host.name,
             "problems with the new program; restoring the old one",
         );
-        copy(host, &previous, &installed)?;
-        start_restored(host, &before)
+        restore(host, &previous, &installed, &before)
             .with_context(|| format!("{error:#}; the old program does not start either"))?;
         return Err(error);
     }
     let (status, warnings) = changed?;
     Ok((status, warnings, "upgraded"))
+}
+
+/// Starts the previous program, or keeps the present one if that fails.
+fn go_back(host: &Host<'_>, installed: &str, before: &Status) -> anyhow::Result<()> {
+    let present = format!("{installed}.present");
+    copy(host, installed, &present)?;
+    copy(host, &previous_program(installed), installed)?;
+
+    let started = restart(host);
+    if let Err(error) = &started {
+        report(
+            &host.name,
+            "the previous program does not start; restoring the present one",
+        );
+        restore(host, &present, installed, before)
+            .with_context(|| format!("{error:#}; the present program does not start either"))?;
+    }
+    host.as_root(&format!("rm -f {}", quoted(&present)), &[])?;
+    started
+}
+
+/// Undoes a change of the program with the copy `saved`.
+fn restore(host: &Host<'_>, saved: &str, installed: &str, before: &Status) -> anyhow::Result<()> {
+    copy(host, saved, installed)?;
+    // The other program's units can be the cause of its failure.
+    if let Err(error) = host.as_root(&install_command(host, saved), &[]) {
+        let text = format!("warning: can't restore the service's files: {error:#}");
+        report(&host.name, &text);
+    }
+    start_restored(host, before)
+}
+
+/// Returns the command with which a program of the host replaces the installed one.
+fn install_command(host: &Host<'_>, program: &str) -> String {
+    let prefix = host.prefix().unwrap_or_default();
+    format!("{} install --prefix {}", quoted(program), quoted(prefix))
 }
 
 /// Returns once a daemon runs the restored program. The service manager keeps starting the failed
@@ -190,14 +233,17 @@ fn start_restored(host: &Host<'_>, before: &Status) -> anyhow::Result<()> {
     }
 }
 
-/// Restarts weft with the installed program, and checks the host.
-fn change_over(
+fn restart(host: &Host<'_>) -> anyhow::Result<()> {
+    report(&host.name, "restarting");
+    host.weft("restart", &[]).map(drop)
+}
+
+/// Compares the host with its state before the restart, and returns the new warnings.
+fn check(
     host: &Host<'_>,
     before: &Status,
     known: &Baseline<'_>,
 ) -> anyhow::Result<(Status, DoctorWarnings)> {
-    report(&host.name, "restarting");
-    host.weft("restart", &[])?;
     let status = wait_for_nodes(host, before)?;
     let warnings = known.compare(&status.version, host.findings())?;
     for text in warnings.values() {

@@ -1,6 +1,6 @@
 //! `weft upgrade` between releases that have different warnings.
 
-use weft_lab::{Lab, Release, Server};
+use weft_lab::{Host, Lab, Release, Server};
 
 use crate::labels::words;
 use crate::servers::Laptop;
@@ -79,4 +79,37 @@ fn listeners_that_systemd_keeps_leave_their_ports_to_0_6_0() {
     server.sh("systemctl start weft").ok();
     server.write("/etc/weft/weft.toml", "tcp-port = 8080\n");
     server.sh("systemctl restart weft").ok();
+}
+
+#[test]
+fn failed_change_of_version_leaves_the_working_program_and_its_unit() {
+    let lab = Lab::new("older-refuses");
+    let server = Server::boot(&lab.host("h1", &lab.subnet("a")));
+    server
+        .run(&[&Release::Sixth.binary("weft"), "install"])
+        .ok();
+    server.sh("weft up --esp never").ok();
+    let upgrade = |flags: &str| server.sh(&format!("{} upgrade {flags}", Host::binary("weft")));
+    let installed = || server.sh("weft --version && systemctl cat weft").ok();
+
+    let older = installed();
+    server.write("/etc/weft/weft.toml", "metrics = '192.0.2.77:9100'\n");
+    assert!(upgrade("").fails_with(1).contains("metrics-refused"));
+    assert_eq!(installed(), older);
+
+    server.sh("rm /etc/weft/weft.toml; weft restart").ok();
+    upgrade("").ok();
+    let newer = installed();
+    server.sh("weft config set detours false").ok();
+    assert!(upgrade("--back").fails_with(1).contains("detours"));
+    assert_eq!(installed(), newer);
+    server.sh("systemctl restart weft && weft status").ok();
+
+    server
+        .sh("weft config unset detours && systemctl stop weft")
+        .ok();
+    let error = upgrade("--back").fails_with(1);
+    let (_, advice) = error.split_once("on that host: ").unwrap();
+    server.sh(advice).ok();
+    assert_eq!(server.status()["version"], "0.6.0");
 }
