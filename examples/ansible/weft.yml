@@ -116,6 +116,7 @@
           ansible.builtin.service: *started
           when: weft_status.rc != 0 and weft_key.stat.exists
 
+      always:
         - name: Remove the copy
           ansible.builtin.file:
             path: "{{ weft }}.next"

@@ -90,6 +90,7 @@ fn only_a_working_program_is_rolled_out(office: &Office) {
         let out = play(office, &format!("-e weft_program={program}"));
         assert!(!out.is_ok() && out.stdout.contains(symptom), "{out}");
         all_run(&old);
+        h1.sh("test ! -e /usr/local/bin/weft.next").ok();
         assert_eq!(later_pids(), before);
     }
 
