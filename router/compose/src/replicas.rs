@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_model::Label;
 use weft_model::compose::Replica;
 use weft_model::objects::ServiceState;
 
@@ -42,6 +43,19 @@ pub fn to_drain<'a>(all: &'a [Replica], ending: &BTreeSet<&str>) -> Vec<&'a Repl
     let running = ending.into_iter().filter(|one| one.state.is_running());
     running
         .filter(|one| one.has_remote_substitute || has_local_substitute(one))
+        .collect()
+}
+
+/// Returns the services that would lose their last serving container with `ending`, each with a
+/// host on which a substitute is starting.
+pub fn at_risk<'a>(
+    all: &'a [Replica],
+    ending: &BTreeSet<&str>,
+) -> BTreeMap<&'a str, Option<&'a Label>> {
+    let drained = to_drain(all, ending);
+    all.iter()
+        .filter(|one| one.is_ready && ending.contains(one.id.as_str()) && !drained.contains(one))
+        .map(|one| (one.service.as_str(), one.starts_on.as_ref()))
         .collect()
 }
 
@@ -96,6 +110,7 @@ pub(crate) mod tests {
             has_anonymous_volume: false,
             has_remote_substitute: false,
             is_served_elsewhere: false,
+            starts_on: None,
             has_check: false,
             is_ready: true,
             open_ports: open.iter().copied().collect(),
@@ -112,6 +127,17 @@ pub(crate) mod tests {
         assert_eq!([count(&all, &["1"]), count(&all, &["1", "2"])], [1, 0]);
         all[0].has_remote_substitute = true;
         assert_eq!(count(&all, &["1", "2"]), 1);
+    }
+
+    #[test]
+    fn a_service_is_at_risk_only_if_its_last_serving_container_ends() {
+        let mut all = [web("1", &[80]), web("2", &[80])];
+        let is_at_risk = |all: &[Replica], id| at_risk(all, &[id].into()).contains_key("web");
+        assert!(!is_at_risk(&all, "1"));
+        all[1].is_ready = false;
+        assert!(is_at_risk(&all, "1") && !is_at_risk(&all[1..], "2"));
+        all[0].has_remote_substitute = true;
+        assert!(!is_at_risk(&all, "1"));
     }
 
     #[test]

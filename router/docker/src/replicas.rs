@@ -18,7 +18,7 @@ use weft_model::compose::{ProjectVips, Replica};
 use weft_model::objects::{
     Abilities, Condition, ContainerPorts, Endpoint, Listeners, ServiceState, query_name,
 };
-use weft_model::view::View;
+use weft_model::view::{View, node_name};
 use weft_model::{EndpointId, Label, Proto};
 
 use super::Driver;
@@ -199,10 +199,23 @@ fn replica(
 
     let service = summary.service().unwrap_or_default();
     let name = query_name(service);
-    let serves_elsewhere = |other: &Endpoint| {
-        let is_replica = other.project() == summary.project() && other.has_name(&name);
-        is_replica && other.node != view.me && !other.is_spare && !unready.contains_key(&other.id)
-    };
+    let is_replica =
+        |other: &Endpoint| other.project() == summary.project() && other.has_name(&name);
+    let mut remote = view
+        .endpoints
+        .iter()
+        .filter(|other| other.node != view.me && !other.is_spare);
+    let is_served_elsewhere = remote
+        .clone()
+        .any(|other| is_replica(other) && !unready.contains_key(&other.id));
+    let starting = remote.find(|other| {
+        let is_starting = match other.is_joining() {
+            // Its names follow in a moment.
+            true => endpoints.iter().any(|own| own.network == other.network),
+            false => is_replica(other) && unready.get(&other.id) == Some(&Condition::Starting),
+        };
+        is_starting && view.answers(&other.node) && !view.is_draining(other)
+    });
 
     let has_engine_check = summary.state == ServiceState::Healthy || summary.condition().is_some();
     Replica {
@@ -214,7 +227,8 @@ fn replica(
         is_on_weft: summary.on_weft().next().is_some(),
         has_anonymous_volume: summary.data.iter().any(|mount| !mount.is_lasting()),
         has_remote_substitute: endpoints.iter().any(has_substitute),
-        is_served_elsewhere: view.endpoints.iter().any(serves_elsewhere),
+        is_served_elsewhere,
+        starts_on: starting.map(|other| node_name(view, &other.node)),
         has_check: has_engine_check
             || endpoints.iter().any(|e| e.own_check().is_some())
             || services.iter().any(|service| service.spec.health.is_some()),

@@ -168,6 +168,9 @@ pub struct Replica {
     pub has_remote_substitute: bool,
     /// A container of its service is ready on another host.
     pub is_served_elsewhere: bool,
+    /// Another host on which a container of its service is starting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub starts_on: Option<Label>,
     /// It has a health check of Docker or of weft.
     pub has_check: bool,
     /// It runs and passes its checks, and its records say so.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use weft_client::{Client, routes};
 use weft_compose::arguments::Arguments;
-use weft_compose::replicas::{dropped_port, lack, needed_counts, to_drain};
+use weft_compose::replicas::{at_risk, dropped_port, lack, needed_counts, to_drain};
 use weft_model::compose::{EndingRequest, Replica};
 use weft_model::objects::{Drained, ServiceState};
 
@@ -41,6 +41,8 @@ pub(super) struct Replicas<'a> {
     client: &'a Client,
     project: &'a str,
     arguments: &'a Arguments,
+    /// How long a container may take until it serves.
+    timeout: Duration,
     pub(super) before: Vec<Replica>,
 }
 
@@ -55,11 +57,13 @@ impl<'a> Replicas<'a> {
         client: &'a Client,
         project: &'a str,
         arguments: &'a Arguments,
+        timeout: Duration,
     ) -> Result<Self> {
         let mut replicas = Self {
             client,
             project,
             arguments,
+            timeout,
             before: Vec::new(),
         };
         replicas.before = replicas.current()?;
@@ -79,9 +83,9 @@ impl<'a> Replicas<'a> {
     }
 
     /// Drains those of the `ending` containers, given by id, whose clients get another replica.
-    /// `all` are the project's containers now.
-    pub(super) fn drain(&self, all: &[Replica], ending: &BTreeSet<&str>) -> Result<()> {
-        let drained = to_drain(all, ending);
+    pub(super) fn drain(&self, ending: &BTreeSet<&str>) -> Result<()> {
+        let all = self.await_substitutes(ending)?;
+        let drained = to_drain(&all, ending);
         if drained.is_empty() {
             return Ok(());
         }
@@ -94,6 +98,36 @@ impl<'a> Replicas<'a> {
             (one.id.clone(), secs.saturating_mul(1000))
         });
         self.request_drain(limits.collect())
+    }
+
+    /// Waits while the only substitute of an `ending` container is still starting, as after the same
+    /// command on another host. Returns the project's containers.
+    fn await_substitutes(&self, ending: &BTreeSet<&str>) -> Result<Vec<Replica>> {
+        let begin = Instant::now();
+        let mut awaited = BTreeSet::new();
+        loop {
+            let all = self.current()?;
+            let services = at_risk(&all, ending);
+            for (&service, host) in &services {
+                if let Some(host) = host
+                    && awaited.insert(service.to_owned())
+                {
+                    let limit = humantime::format_duration(self.timeout);
+                    eprintln!("weft: waiting up to {limit} until {service} on {host} serves");
+                }
+            }
+
+            if services.values().all(Option::is_none) || begin.elapsed() >= self.timeout {
+                for service in services.keys().filter(|name| awaited.contains(**name)) {
+                    eprintln!(
+                        "weft: warning: no other replica of {service} serves, so its requests \
+                         fail while this one is stopped"
+                    );
+                }
+                return Ok(all);
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
     }
 
     fn request_drain(&self, containers: BTreeMap<String, u64>) -> Result<()> {
@@ -111,13 +145,13 @@ impl<'a> Replicas<'a> {
 
     /// Waits until each service has as many containers that serve as before, if it still has so
     /// many, and until all hosts know that.
-    pub(super) fn await_all(&self, timeout: Duration) -> Result<()> {
+    pub(super) fn await_all(&self) -> Result<()> {
         let counts = needed_counts(&self.before, &self.arguments.operands);
         if counts.is_empty() {
             return Ok(());
         }
 
-        let end = Instant::now() + timeout;
+        let end = Instant::now() + self.timeout;
         for (service, count) in counts {
             let ids = docker::containers(self.project, service)?;
             if let Some(failed) = self.await_serving(&ids, count.min(ids.len()), end, EXIT_DELAY)? {

@@ -29,7 +29,7 @@ pub(super) fn run(
     }
 
     // Containers must also stop while the daemon has a fault.
-    let replicas = drain(project, arguments, client);
+    let replicas = drain(project, arguments, client, timeout);
     let replicas = replicas.inspect_err(|error| {
         eprintln!(
             "weft: warning: can't drain the containers, so some requests can fail: {error:#}"
@@ -46,7 +46,7 @@ pub(super) fn run(
     if let Some(code) = compose.run(&arguments.command)? {
         return Ok(Some(code));
     }
-    replicas.await_all(timeout)?;
+    replicas.await_all()?;
     Ok(Some(ExitCode::SUCCESS))
 }
 
@@ -54,14 +54,12 @@ fn drain<'a>(
     project: &'a str,
     arguments: &'a Arguments,
     client: &'a Client,
+    timeout: Duration,
 ) -> Result<Replicas<'a>> {
-    let replicas = Replicas::read(client, project, arguments)?;
+    let replicas = Replicas::read(client, project, arguments, timeout)?;
     let named = &arguments.operands;
     let all = replicas.before.iter();
     let ending = all.filter(|one| named.is_empty() || named.contains(&one.service));
-    replicas.drain(
-        &replicas.before,
-        &ending.map(|one| one.id.as_str()).collect(),
-    )?;
+    replicas.drain(&ending.map(|one| one.id.as_str()).collect())?;
     Ok(replicas)
 }

@@ -62,7 +62,7 @@ impl<'a> Update<'a> {
         selected: &[&String],
     ) -> Result<Prepared<'a>> {
         let mut prepared = Prepared {
-            replicas: Replicas::read(self.client, &self.model.name, self.arguments)?,
+            replicas: Replicas::read(self.client, &self.model.name, self.arguments, self.timeout)?,
             spent: Vec::new(),
             jobs: Vec::new(),
             has_started: false,
@@ -92,7 +92,7 @@ impl<'a> Update<'a> {
         let ending = self.ending(&before, services, &forced)?;
         let overlapping = self.overlapping(services, &before, &ending);
         if overlapping.is_empty() {
-            prepared.replicas.drain(&before, &ids(&ending))?;
+            prepared.replicas.drain(&ids(&ending))?;
             return Ok(prepared);
         }
 
@@ -153,6 +153,7 @@ impl<'a> Update<'a> {
             && running.any(|one| {
                 let service = self.model.services.get(&one.service);
                 one.has_remote_substitute
+                    || one.starts_on.is_some()
                     || service.is_some_and(start_first::is_requested)
                     || before
                         .iter()
@@ -245,9 +246,9 @@ impl<'a> Update<'a> {
             let own = ending.iter().filter(|one| one.service == *name);
             let running: Vec<&Replica> =
                 own.filter(|one| one.state.is_running()).copied().collect();
-            let serving = running
-                .iter()
-                .filter(|one| one.is_ready && !one.has_remote_substitute);
+            let serving = running.iter().filter(|one| {
+                one.is_ready && !one.has_remote_substitute && one.starts_on.is_none()
+            });
             let count = serving.count();
             let is_all_that_serves =
                 count > 1 && before.iter().filter(|one| one.service == *name).count() == count;
@@ -289,10 +290,7 @@ impl<'a> Update<'a> {
             .copied()
             .collect();
         let containers = replicas.current()?;
-        replicas.drain(
-            &containers,
-            &ids(&self.ending(&containers, &selected, &forced)?),
-        )?;
+        replicas.drain(&ids(&self.ending(&containers, &selected, &forced)?))?;
 
         self.run(&self.up(&["--no-start"], &selected))?;
         if !forced.is_empty() {
@@ -333,7 +331,7 @@ impl<'a> Update<'a> {
     ) -> Result<Option<ExitCode>> {
         let failure = self.compose.run(&prepared.remaining(words))?;
         if failure.is_none() && self.awaits_replicas() {
-            prepared.replicas.await_all(self.timeout)?;
+            prepared.replicas.await_all()?;
         }
         Ok(failure)
     }

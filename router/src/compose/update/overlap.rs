@@ -99,7 +99,7 @@ impl Overlap<'_> {
     fn remove(&self, removed: &[String], dependents: &[&Replica]) -> Result<()> {
         let removed: BTreeSet<&str> = removed.iter().map(String::as_str).collect();
         let all = self.replicas.current()?;
-        self.replicas.drain(&all, &(&removed | &ids(dependents)))?;
+        self.replicas.drain(&(&removed | &ids(dependents)))?;
         if !dependents.is_empty() {
             let services = dependents.iter().map(|one| one.service.as_str());
             let restart = ["restart", "--no-deps"].into_iter().chain(services);

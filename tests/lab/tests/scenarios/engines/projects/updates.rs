@@ -219,6 +219,39 @@ fn port_of_the_updated_host_leads_to_the_other_replica() {
     });
 }
 
+#[test]
+fn last_serving_replica_waits_for_one_that_starts_on_another_host() {
+    let engines = two_hosts("updates-hasty");
+    let file = "services: { web: { image: server, ports: ['8080:80'], deploy: { mode: global },
+        entrypoint: [sh, -c, 'until ${READY:-rm /go}; do sleep 0.2; done; exec serve v1'] } }";
+    let both = on_both(&engines, "shop", file);
+    for part in &both {
+        part.run("READY=true weft compose up -d").ok();
+        wait_until_it_listens(&engines, part);
+    }
+
+    let [one, two] = &both;
+    unnoticed(&engines, || {
+        one.run("weft compose up -d").ok();
+        for (serving, starting, verb) in [(two, one, "up -d"), (one, two, "restart")] {
+            let mut command = spawn(serving, &format!("weft compose {verb}"));
+            let notice = format!("until web on {} serves", starting.host.name());
+            engines
+                .scene
+                .lab
+                .wait(&notice, 60, || command.stderr().contains(&notice));
+            starting.run("docker exec shop-web-1 touch /go").ok();
+            assert_eq!(command.wait(TIMEOUT), 0, "{}", command.stderr());
+        }
+    });
+
+    says(
+        two.run("weft compose --dependency-timeout 1s stop"),
+        "no other replica of web serves",
+    );
+    assert_eq!(two.run("docker ps -q").ok(), "");
+}
+
 fn wait_until_it_listens(engines: &Engines, part: &Project) {
     engines.scene.lab.wait("all hosts use it", 30, || {
         let hosts = [&engines.scene.h1, &engines.scene.h2];
