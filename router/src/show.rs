@@ -362,7 +362,7 @@ pub(crate) fn endpoints(rows: &[EndpointRow]) -> String {
     ];
     let has_state = rows
         .iter()
-        .any(|row| row.lost || row.state.is_some() || row.device.is_some());
+        .any(|row| row.lost || row.stopped || row.state.is_some() || row.device.is_some());
     if has_state {
         head.push("STATE");
     }
@@ -404,6 +404,7 @@ fn endpoint_state(row: &EndpointRow) -> String {
     match (row.lost, row.lost_for_secs) {
         (true, Some(secs)) => parts.push(format!("lost for {}", duration(secs as f64))),
         (true, None) => parts.push("lost".to_owned()),
+        (false, _) if row.stopped => parts.push("stopped".to_owned()),
         (false, _) => parts.extend(row.state.map(|state| state.word().to_owned())),
     }
 

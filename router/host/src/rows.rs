@@ -18,6 +18,7 @@ use weft_model::underlay::{Offload, OffloadState, UnderlayAddr};
 use weft_model::view::{Admitted, PeerView, View, node_name};
 use weft_model::{Label, NodeId};
 
+use crate::containers::Containers;
 use crate::core_thread::Clock;
 use crate::warning::ports_held;
 
@@ -48,6 +49,15 @@ pub fn add_own_labels(rows: &mut [EndpointRow], attachments: &Attachments) {
             row.labels
                 .extend(labels.filter(|(key, _)| !key.starts_with(WEFT_PREFIX)));
         }
+    }
+}
+
+/// Marks this host's containers that don't run.
+pub fn mark_stopped(rows: &mut [EndpointRow], containers: &Containers) {
+    let attachments = containers.attachments();
+    for row in rows.iter_mut().filter(|row| row.names.is_empty()) {
+        row.stopped =
+            attachments.get(&row.id).is_some() && containers.namespace_of(row.id).is_none();
     }
 }
 
@@ -84,6 +94,7 @@ fn endpoint_row(view: &View, endpoint: &Endpoint) -> EndpointRow {
             .map(ToString::to_string)
             .collect(),
         limits: endpoint.limits(),
+        stopped: false,
         lost: false,
         lost_for_secs: None,
     }

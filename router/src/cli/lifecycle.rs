@@ -463,7 +463,9 @@ pub(super) fn down(environment: &Environment, args: &DownArgs) -> anyhow::Result
         return reset(environment, args);
     }
 
-    confirm_disconnect(&client, "until weft is up again", args.yes)?;
+    let mut running = own_containers(&client);
+    running.retain(|row| !row.stopped);
+    confirm_disconnect(&running, "until weft is up again", args.yes)?;
     let flags = take_down(&client, &state_dir, &run_dir, ", its state is kept")?;
     service::stay_down(&run_dir, &state_dir)?;
     if !flags.is_empty() {
@@ -481,18 +483,22 @@ fn is_ephemeral(client: &Client) -> bool {
     nodes.iter().any(|node| node.me && node.ephemeral)
 }
 
-/// Lists the containers that lose their network, and asks for confirmation at a terminal. Programs
-/// are not asked.
-fn confirm_disconnect(client: &Client, until: &str, yes: bool) -> anyhow::Result<()> {
+fn own_containers(client: &Client) -> Vec<EndpointRow> {
     // Without a daemon, the list is unknown.
     let mut rows: Vec<EndpointRow> = client.get(&routes::ENDPOINTS).unwrap_or_default();
     rows.retain(|row| row.local && row.kind == EndpointKind::Container);
+    rows
+}
+
+/// Lists the containers that lose their network, and asks for confirmation at a terminal. Programs
+/// are not asked.
+fn confirm_disconnect(rows: &[EndpointRow], until: &str, yes: bool) -> anyhow::Result<()> {
     if rows.is_empty() {
         return Ok(());
     }
 
     eprintln!("These containers on this host lose their network {until}:");
-    for row in &rows {
+    for row in rows {
         eprintln!("  {}", show::attachment(row));
     }
     confirm("Continue?", yes)
@@ -571,7 +577,7 @@ pub(super) fn reset(environment: &Environment, args: &DownArgs) -> anyhow::Resul
     let client = Client::new(&run_dir);
     note_projects(&client);
     confirm_last_administrator(&client, &state_dir, args.yes)?;
-    confirm_disconnect(&client, "permanently", args.yes)?;
+    confirm_disconnect(&own_containers(&client), "permanently", args.yes)?;
 
     leave_cluster(&client, &state_dir)?;
     take_down(&client, &state_dir, &run_dir, "")?;

@@ -144,6 +144,7 @@ impl Daemon {
         let view = self.core.current_view()?;
         let mut rows = rows::endpoints(&view, &self.event_log.down_hosts(&view));
         rows::add_own_labels(&mut rows, &self.containers.attachments());
+        rows::mark_stopped(&mut rows, &self.containers);
         self.externals.add_device_states(&view, &mut rows).await;
         Ok(rows)
     }

@@ -476,6 +476,9 @@ pub struct EndpointRow {
     /// Absent while it is ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<Condition>,
+    /// The container does not run, and only keeps its address. Known only on its own host.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stopped: bool,
     /// Its host is down. The row shows the last known state.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,

@@ -252,6 +252,21 @@ fn last_serving_replica_waits_for_one_that_starts_on_another_host() {
     assert_eq!(two.run("docker ps -q").ok(), "");
 }
 
+#[test]
+fn stopped_container_is_not_said_to_lose_its_network() {
+    let engines = two_hosts("updates-stopped");
+    let file = "services: { web: { image: server, command: v1, deploy: { mode: global } } }";
+    let [one, two] = &on_both(&engines, "shop", file);
+    one.run("weft compose up -d").ok();
+    two.run("weft compose up -d && docker compose kill").ok();
+
+    engines.scene.lab.wait("weft notices the stop", 30, || {
+        two.run("weft ps").ok().contains("stopped")
+    });
+    let loses_network = |part: &Project| part.run("weft down").stderr.contains("lose their");
+    assert_eq!([one, two].map(loses_network), [true, false]);
+}
+
 fn wait_until_it_listens(engines: &Engines, part: &Project) {
     engines.scene.lab.wait("all hosts use it", 30, || {
         let hosts = [&engines.scene.h1, &engines.scene.h2];
