@@ -17,7 +17,7 @@ use weft_host::error::ApiError;
 use weft_host::warning::stack::StackWarning;
 use weft_model::labels::{NETWORK_LABEL, Selected};
 use weft_model::objects::{
-    Endpoint, PORTS_LABEL, PROJECT_LABEL, PUBLISH_LABEL, WEFT_PREFIX, Which,
+    Endpoint, MAX_NAMES, PORTS_LABEL, PROJECT_LABEL, PUBLISH_LABEL, WEFT_PREFIX, Which,
 };
 use weft_model::text::plain;
 use weft_model::view::View;
@@ -72,7 +72,15 @@ impl Driver {
             attached = self.containers.namespace_of(endpoint);
             self.correct_ports(endpoint, &inspected, &scope).await;
 
-            let names = inspected.names(joined);
+            let mut names = inspected.names(joined);
+            if let Some(name) = names.get(MAX_NAMES) {
+                let why = format!(
+                    "a container can have {MAX_NAMES} names, so {name} and later ones are left out"
+                );
+                ignored = Some(("an alias", why));
+            }
+            names.truncate(MAX_NAMES);
+
             let labels = inspected.labels(joined);
             let network = self.endpoint(&endpoint);
             let network = network.map(|endpoint| endpoint.network);

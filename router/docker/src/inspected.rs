@@ -216,7 +216,6 @@ impl Inspected {
                 Err(error) => debug!(container = own, %error, "ignored a name"),
             }
         }
-        names.truncate(MAX_NAMES);
         names
     }
 
@@ -234,7 +233,7 @@ impl Inspected {
             name: own.to_owned(),
             names: settings
                 .joined()
-                .flat_map(|joined| self.names(joined))
+                .flat_map(|joined| self.names(joined).into_iter().take(MAX_NAMES))
                 .collect(),
             persists: !self.host_config.auto_remove,
             ..Container::default()

@@ -77,6 +77,14 @@ fn replicas_follow_their_health_check_and_return_after_a_stop() {
         .ok();
     reaches(lab, (on_h1, "one", "weft"), "late", "lost");
     assert!(!h2.status().to_string().contains("label-ignored"));
+
+    let aliases: Vec<String> = (1..=16).map(|n| format!("--network-alias a{n}")).collect();
+    on_h2.serve(
+        "many",
+        &words(&format!("--network weft {}", aliases.join(" "))),
+    );
+    warns(lab, h2, "a16 and later ones are left out");
+    reaches(lab, (on_h1, "one", "weft"), "a15", "many");
 }
 
 #[test]
