@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_model::Label;
-use weft_model::compose::Replica;
+use weft_model::compose::{Replica, UnreadyHosts};
 use weft_model::objects::ServiceState;
 
 /// Servers that let the kernel choose a port get one from here on.
@@ -46,16 +45,16 @@ pub fn to_drain<'a>(all: &'a [Replica], ending: &BTreeSet<&str>) -> Vec<&'a Repl
         .collect()
 }
 
-/// Returns the services that would lose their last serving container with `ending`, each with a
-/// host on which a substitute is starting.
+/// Returns the services that would lose their last serving container with `ending`, each with the
+/// hosts of its other replicas.
 pub fn at_risk<'a>(
     all: &'a [Replica],
     ending: &BTreeSet<&str>,
-) -> BTreeMap<&'a str, Option<&'a Label>> {
+) -> BTreeMap<&'a str, &'a UnreadyHosts> {
     let drained = to_drain(all, ending);
     all.iter()
         .filter(|one| one.is_ready && ending.contains(one.id.as_str()) && !drained.contains(one))
-        .map(|one| (one.service.as_str(), one.starts_on.as_ref()))
+        .map(|one| (one.service.as_str(), &one.unready_on))
         .collect()
 }
 
@@ -110,7 +109,7 @@ pub(crate) mod tests {
             has_anonymous_volume: false,
             has_remote_substitute: false,
             is_served_elsewhere: false,
-            starts_on: None,
+            unready_on: UnreadyHosts::default(),
             has_check: false,
             is_ready: true,
             open_ports: open.iter().copied().collect(),

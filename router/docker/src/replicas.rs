@@ -14,7 +14,7 @@ use weft_host::engine::summary::Summary;
 use weft_host::error::ApiError;
 use weft_host::services::listeners::reachable_ports;
 use weft_host::system::listeners::listening;
-use weft_model::compose::{ProjectVips, Replica};
+use weft_model::compose::{ProjectVips, Replica, UnreadyHosts};
 use weft_model::objects::{
     Abilities, Condition, ContainerPorts, Endpoint, Listeners, ServiceState, query_name,
 };
@@ -97,8 +97,9 @@ impl Driver {
     /// Returns this host's containers of a project.
     pub async fn replicas(&self, project: &str) -> Result<Vec<Replica>, ApiError> {
         let view = self.core.current_view()?;
-        let mut unready = view.unhealthy();
-        unready.extend(view.passed_over());
+        // A closed port is no failure while the container's check says that it is starting.
+        let mut unready = BTreeMap::from_iter(view.passed_over());
+        unready.extend(view.unhealthy());
         let mut replicas = Vec::new();
         for summary in self.private.summaries() {
             if summary.project() != Some(project) || summary.is_one_off() {
@@ -199,22 +200,9 @@ fn replica(
 
     let service = summary.service().unwrap_or_default();
     let name = query_name(service);
-    let is_replica =
-        |other: &Endpoint| other.project() == summary.project() && other.has_name(&name);
-    let mut remote = view
-        .endpoints
-        .iter()
-        .filter(|other| other.node != view.me && !other.is_spare);
-    let is_served_elsewhere = remote
-        .clone()
-        .any(|other| is_replica(other) && !unready.contains_key(&other.id));
-    let starting = remote.find(|other| {
-        let is_starting = match other.is_joining() {
-            // Its names follow in a moment.
-            true => endpoints.iter().any(|own| own.network == other.network),
-            false => is_replica(other) && unready.get(&other.id) == Some(&Condition::Starting),
-        };
-        is_starting && view.answers(&other.node) && !view.is_draining(other)
+    let mut remote = view.endpoints.iter().filter(|other| {
+        let is_replica = other.project() == summary.project() && other.has_name(&name);
+        is_replica && other.node != view.me && !other.is_spare
     });
 
     let has_engine_check = summary.state == ServiceState::Healthy || summary.condition().is_some();
@@ -227,8 +215,8 @@ fn replica(
         is_on_weft: summary.on_weft().next().is_some(),
         has_anonymous_volume: summary.data.iter().any(|mount| !mount.is_lasting()),
         has_remote_substitute: endpoints.iter().any(has_substitute),
-        is_served_elsewhere,
-        starts_on: starting.map(|other| node_name(view, &other.node)),
+        unready_on: unready_hosts(view, unready, remote.clone()),
+        is_served_elsewhere: remote.any(|other| !unready.contains_key(&other.id)),
         has_check: has_engine_check
             || endpoints.iter().any(|e| e.own_check().is_some())
             || services.iter().any(|service| service.spec.health.is_some()),
@@ -241,6 +229,26 @@ fn replica(
             .collect(),
         open_ports,
     }
+}
+
+fn unready_hosts<'a>(
+    view: &View,
+    unready: &BTreeMap<EndpointId, Condition>,
+    replicas: impl Iterator<Item = &'a Endpoint>,
+) -> UnreadyHosts {
+    let mut hosts = UnreadyHosts::default();
+    for one in replicas.filter(|one| view.answers(&one.node) && !view.is_draining(one)) {
+        let Some(&condition) = unready.get(&one.id) else {
+            continue;
+        };
+        let host = node_name(view, &one.node);
+        if condition == Condition::Starting || *view.listeners(one) == Listeners::Starting {
+            hosts.starting.insert(host);
+        } else {
+            hosts.failing.insert(host);
+        }
+    }
+    hosts
 }
 
 /// Parses a container's stop signal, such as `SIGQUIT`, `QUIT`, `3` or `SIGRTMIN+3`.

@@ -168,9 +168,9 @@ pub struct Replica {
     pub has_remote_substitute: bool,
     /// A container of its service is ready on another host.
     pub is_served_elsewhere: bool,
-    /// Another host on which a container of its service is starting.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub starts_on: Option<Label>,
+    /// Other hosts on which a container of its service runs, but does not serve.
+    #[serde(default)]
+    pub unready_on: UnreadyHosts,
     /// It has a health check of Docker or of weft.
     pub has_check: bool,
     /// It runs and passes its checks, and its records say so.
@@ -179,6 +179,18 @@ pub struct Replica {
     pub open_ports: BTreeSet<u16>,
     /// TCP ports that services or published ports lead to.
     pub balanced_ports: BTreeSet<u16>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnreadyHosts {
+    pub starting: BTreeSet<Label>,
+    pub failing: BTreeSet<Label>,
+}
+
+impl UnreadyHosts {
+    pub fn is_empty(&self) -> bool {
+        self.starting.is_empty() && self.failing.is_empty()
+    }
 }
 
 /// The cluster's virtual IPs for a project, and whether this host can change them.

@@ -108,23 +108,29 @@ impl<'a> Replicas<'a> {
         loop {
             let all = self.current()?;
             let services = at_risk(&all, ending);
-            for (&service, host) in &services {
-                if let Some(host) = host
-                    && awaited.insert(service.to_owned())
-                {
-                    let limit = humantime::format_duration(self.timeout);
-                    eprintln!("weft: waiting up to {limit} until {service} on {host} serves");
-                }
-            }
-
-            if services.values().all(Option::is_none) || begin.elapsed() >= self.timeout {
-                for service in services.keys().filter(|name| awaited.contains(**name)) {
+            let starting = services
+                .iter()
+                .filter_map(|(service, hosts)| Some((*service, hosts.starting.first()?)));
+            let starting: Vec<_> = starting.collect();
+            if starting.is_empty() || begin.elapsed() >= self.timeout {
+                // An awaited replica can also have exited.
+                let unserved = services
+                    .iter()
+                    .filter(|(service, hosts)| !hosts.is_empty() || awaited.contains(**service));
+                for (service, _) in unserved {
                     eprintln!(
                         "weft: warning: no other replica of {service} serves, so its requests \
                          fail while this one is stopped"
                     );
                 }
                 return Ok(all);
+            }
+
+            for (service, host) in starting {
+                if awaited.insert(service.to_owned()) {
+                    let limit = humantime::format_duration(self.timeout);
+                    eprintln!("weft: waiting up to {limit} until {service} on {host} serves");
+                }
             }
             std::thread::sleep(POLL_INTERVAL);
         }

@@ -28,6 +28,13 @@ pub(super) fn run(
         return Ok(None);
     }
 
+    // With `--timeout`, the user wants the containers gone by then.
+    let limit = arguments.values(&["-t", "--timeout"]).last();
+    let timeout = match limit.and_then(|secs| secs.parse().ok()) {
+        Some(secs) if verb != "restart" => timeout.min(Duration::from_secs(secs)),
+        _ => timeout,
+    };
+
     // Containers must also stop while the daemon has a fault.
     let replicas = drain(project, arguments, client, timeout);
     let replicas = replicas.inspect_err(|error| {

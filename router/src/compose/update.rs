@@ -153,7 +153,7 @@ impl<'a> Update<'a> {
             && running.any(|one| {
                 let service = self.model.services.get(&one.service);
                 one.has_remote_substitute
-                    || one.starts_on.is_some()
+                    || !one.unready_on.is_empty()
                     || service.is_some_and(start_first::is_requested)
                     || before
                         .iter()
@@ -247,7 +247,7 @@ impl<'a> Update<'a> {
             let running: Vec<&Replica> =
                 own.filter(|one| one.state.is_running()).copied().collect();
             let serving = running.iter().filter(|one| {
-                one.is_ready && !one.has_remote_substitute && one.starts_on.is_none()
+                one.is_ready && !one.has_remote_substitute && one.unready_on.is_empty()
             });
             let count = serving.count();
             let is_all_that_serves =

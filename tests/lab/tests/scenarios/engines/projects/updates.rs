@@ -231,9 +231,17 @@ fn last_serving_replica_waits_for_one_that_starts_on_another_host() {
     }
 
     let [one, two] = &both;
+    let sees_start = |part: &Project| {
+        engines.scene.lab.wait("the other replica starts", 30, || {
+            let rows = part.run("weft ps").ok();
+            rows.lines()
+                .any(|row| row.contains("shop-web-1") && row.contains("starting"))
+        });
+    };
     unnoticed(&engines, || {
         one.run("weft compose up -d").ok();
         for (serving, starting, verb) in [(two, one, "up -d"), (one, two, "restart")] {
+            sees_start(serving);
             let mut command = spawn(serving, &format!("weft compose {verb}"));
             let notice = format!("until web on {} serves", starting.host.name());
             engines
@@ -245,8 +253,9 @@ fn last_serving_replica_waits_for_one_that_starts_on_another_host() {
         }
     });
 
+    sees_start(two);
     says(
-        two.run("weft compose --dependency-timeout 1s stop"),
+        two.run("weft compose stop -t 1"),
         "no other replica of web serves",
     );
     assert_eq!(two.run("docker ps -q").ok(), "");
