@@ -77,7 +77,7 @@ impl Driver {
                 let why = format!(
                     "a container can have {MAX_NAMES} names, so {name} and later ones are left out"
                 );
-                ignored = Some(("an alias", why));
+                ignored.get_or_insert(("an alias", why));
             }
             names.truncate(MAX_NAMES);
 
