@@ -145,7 +145,8 @@ fn replace(
 
     let Some(program) = program else {
         go_back(host, &installed, &before)?;
-        let (status, warnings) = check(host, &before, &known)?;
+        let (status, warnings) =
+            check(host, &before, &known).context("the previous program runs now")?;
         return Ok((status, warnings, "went back"));
     };
     // They differ after an upgrade that was interrupted.

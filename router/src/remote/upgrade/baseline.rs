@@ -65,7 +65,8 @@ impl Baseline<'_> {
         mut found: DoctorWarnings,
     ) -> anyhow::Result<DoctorWarnings> {
         let has_older = is_before_0_6(self.version) || is_before_0_6(version);
-        found.retain(|code, _| !self.findings.contains_key(code));
+        // Without an answer, the health is unknown, whatever it was before.
+        found.retain(|code, _| code == "no-answer" || !self.findings.contains_key(code));
         for (code, text) in &found {
             let is_comparable = !has_older || !STABLE_SINCE_0_6.contains(&code.as_str());
             if is_comparable && FAILURES.contains(&code.as_str()) && !self.accepted.contains(code) {
