@@ -94,13 +94,13 @@ kernels_report_no_fault_or_denial() {
 }
 
 status_names_the_missing_module() {
-    # The kernel takes a policy only in a single write.
-    on h2 'dd if=/root/policy-without-weft of=/sys/fs/selinux/load bs=64M'
+    local policy='/etc/selinux/default/policy/policy.*'
+    on h2 "cp $policy policy-with-weft; cp policy-without-weft $policy; load_policy"
     install_package h2 "$package"
     on h2 'weft up'
     wait_until on h2 'weft status; weft status --json | grep /usr/share/doc/weft/examples/weft.cil'
 
-    on h2 'load_policy; weft restart'
+    on h2 "cp policy-with-weft $policy; load_policy; weft restart"
     check_health h2
     wait_until on h2 'docker run --rm --network weft busybox true'
 }
