@@ -295,6 +295,11 @@ impl Arguments {
         self.has(&["--dry-run"]) || self.global_flags.has(&["--dry-run"])
     }
 
+    /// Returns the value of the flag that replaces `stop_grace_period`.
+    pub fn stop_timeout(&self) -> Option<&str> {
+        self.values(&["-t", "--timeout"]).last()
+    }
+
     pub fn files(&self) -> impl Iterator<Item = &str> {
         self.global_flags.values(&["-f", "--file"])
     }

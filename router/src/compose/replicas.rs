@@ -40,7 +40,7 @@ impl NotServing {
 pub(super) struct Replicas<'a> {
     client: &'a Client,
     project: &'a str,
-    arguments: &'a Arguments,
+    pub(super) arguments: &'a Arguments,
     /// How long a container may take until it serves.
     timeout: Duration,
     pub(super) before: Vec<Replica>,
@@ -77,11 +77,6 @@ impl<'a> Replicas<'a> {
         }
     }
 
-    /// Returns the value of the command's flag that replaces `stop_grace_period`.
-    pub(super) fn stop_timeout(&self) -> Option<&'a str> {
-        self.arguments.values(&["-t", "--timeout"]).last()
-    }
-
     /// Drains those of the `ending` containers, given by id, whose clients get another replica.
     pub(super) fn drain(&self, ending: &BTreeSet<&str>) -> Result<()> {
         let all = self.await_substitutes(ending)?;
@@ -92,7 +87,10 @@ impl<'a> Replicas<'a> {
 
         let names: Vec<&str> = drained.iter().map(|one| one.name.as_str()).collect();
         eprintln!("weft: draining {}", names.join(", "));
-        let timeout: Option<u32> = self.stop_timeout().and_then(|secs| secs.parse().ok());
+        let timeout: Option<u32> = self
+            .arguments
+            .stop_timeout()
+            .and_then(|secs| secs.parse().ok());
         let limits = drained.iter().map(|one| {
             let secs = timeout.map_or(one.stop_timeout_secs, u64::from);
             (one.id.clone(), secs.saturating_mul(1000))

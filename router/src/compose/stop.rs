@@ -29,8 +29,7 @@ pub(super) fn run(
     }
 
     // With `--timeout`, the user wants the containers gone by then.
-    let limit = arguments.values(&["-t", "--timeout"]).last();
-    let timeout = match limit.and_then(|secs| secs.parse().ok()) {
+    let timeout = match arguments.stop_timeout().and_then(|secs| secs.parse().ok()) {
         Some(secs) if verb != "restart" => timeout.min(Duration::from_secs(secs)),
         _ => timeout,
     };

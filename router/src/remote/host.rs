@@ -246,7 +246,8 @@ impl<'a> Host<'a> {
         program.check(&self.machine)?;
         let prefix = self.prefix().map_or_else(|| self.writable_prefix(), Ok)?;
         let path = format!("{prefix}/bin/weft");
-        let new = format!("{}.new", quoted(&path));
+        let received = format!("{path}.new");
+        let new = quoted(&received);
 
         let receive = format!("sh -c {} {new}", quoted(RECEIVE));
         self.as_root(&receive, &program.bytes)
@@ -256,7 +257,7 @@ impl<'a> Host<'a> {
              with --program",
         )?;
 
-        self.as_root(&format!("{new} install --prefix {}", quoted(prefix)), &[])?;
+        self.as_root(&install_command(&received, prefix), &[])?;
         self.as_root(&format!("rm -f {new}"), &[])?;
         self.weft = Some(path);
         Ok(())
@@ -267,6 +268,11 @@ impl<'a> Host<'a> {
         // The exit status is 1 if there are findings.
         findings_in(&self.weft("doctor --json || true", &[]).unwrap_or_default())
     }
+}
+
+/// Returns the command with which a program on a host installs itself.
+pub(super) fn install_command(program: &str, prefix: &str) -> String {
+    format!("{} install --prefix {}", quoted(program), quoted(prefix))
 }
 
 /// Reads the output of `weft doctor --json`. The lack of a diagnosis is itself a finding.

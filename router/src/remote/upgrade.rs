@@ -13,7 +13,7 @@ use weft_model::command;
 use weft_model::shell::quoted;
 
 use self::baseline::Baseline;
-use super::host::{DoctorWarnings, Host, Status};
+use super::host::{DoctorWarnings, Host, Status, install_command};
 use super::program::Program;
 use super::shell::{Shell, Variables};
 use super::ssh::Ssh;
@@ -134,7 +134,7 @@ fn replace(
         Some(_) => "weft is not running; start it with: weft up".to_owned(),
         None => format!(
             "weft is not running; to go back, run on that host: {} && weft up",
-            install_command(host, &previous)
+            install_command(&previous, host.prefix().unwrap_or_default())
         ),
     })?;
     let known = Baseline {
@@ -200,17 +200,12 @@ fn go_back(host: &Host<'_>, installed: &str, before: &Status) -> anyhow::Result<
 fn restore(host: &Host<'_>, saved: &str, installed: &str, before: &Status) -> anyhow::Result<()> {
     copy(host, saved, installed)?;
     // The other program's units can be the cause of its failure.
-    if let Err(error) = host.as_root(&install_command(host, saved), &[]) {
+    let install = install_command(saved, host.prefix().unwrap_or_default());
+    if let Err(error) = host.as_root(&install, &[]) {
         let text = format!("warning: can't restore the service's files: {error:#}");
         report(&host.name, &text);
     }
     start_restored(host, before)
-}
-
-/// Returns the command with which a program of the host replaces the installed one.
-fn install_command(host: &Host<'_>, program: &str) -> String {
-    let prefix = host.prefix().unwrap_or_default();
-    format!("{} install --prefix {}", quoted(program), quoted(prefix))
 }
 
 /// Returns once a daemon runs the restored program. The service manager keeps starting the failed

@@ -109,6 +109,6 @@ impl Overlap<'_> {
         for one in all.iter().filter(|one| removed.contains(one.id.as_str())) {
             eprintln!("weft: removing {}", one.name);
         }
-        docker::remove(&removed, self.replicas.stop_timeout())
+        docker::remove(&removed, self.replicas.arguments.stop_timeout())
     }
 }
