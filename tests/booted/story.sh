@@ -88,14 +88,15 @@ purge_leaves_nothing() {
 kernels_report_no_fault_or_denial() {
     expect '' "$(grep -haE 'csum failure|WARNING:|\bBUG\b|Oops|general protection fault' "$work"/*.console)"
     both save_journal
+    expect '' "$(grep -ha 'apparmor="DENIED"' "$work"/*.journal)"
     # 0.6.0 passes its sockets on to nft, which SELinux denies.
     on h1 "journalctl --no-pager --since @$upgraded_at" >"$work/h1.upgraded"
-    expect '' "$(grep -haE 'apparmor="DENIED"|avc: +denied.*(weft|"nft")' "$work"/{h1.upgraded,h2.journal})"
+    expect '' "$(grep -haE 'avc: +denied.*(weft|"nft")' "$work"/{h1.upgraded,h2.journal})"
 }
 
 status_names_the_missing_module() {
     local policy='/etc/selinux/default/policy/policy.*'
-    on h2 "cp $policy policy-with-weft; cp policy-without-weft $policy; load_policy"
+    on h2 "cp $policy policy-with-weft; cp /var/backups/policy-without-weft $policy; load_policy"
     install_package h2 "$package"
     on h2 'weft up'
     wait_until on h2 'weft status; weft status --json | grep /usr/share/doc/weft/examples/weft.cil'
