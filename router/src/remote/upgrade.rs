@@ -158,10 +158,14 @@ fn replace(
     report(&host.name, "copying the program");
     // Without CAP_SYS_PTRACE, even root can't read the running program.
     copy(host, &running, &previous).or_else(|_| copy(host, &installed, &previous))?;
-    host.install(program)?;
+    let installation = match host.install(program) {
+        // The program is replaced first, so there is nothing to undo.
+        Err(error) if !is_same(host, &installed, program) => return Err(error),
+        outcome => outcome,
+    };
 
-    let changed = known
-        .compare(&before.version, host.findings())
+    let changed = installation
+        .and_then(|()| known.compare(&before.version, host.findings()))
         .and_then(|_| restart(host))
         .and_then(|()| check(host, &before, &known));
     if let Err(error) = changed {

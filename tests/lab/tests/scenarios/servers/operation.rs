@@ -311,6 +311,15 @@ fn only_a_new_failure_of_weft_undoes_an_upgrade() {
     let installed = || server.sh("stat -c %s /usr/local/bin/weft").ok();
     let original = installed();
 
+    // The installation fails after it has replaced the program.
+    server
+        .sh("mount -t tmpfs -o size=4k full /usr/local/share")
+        .ok();
+    let error = upgrade(&next).fails_with(1);
+    assert!(error.contains("restoring the old one"), "{error}");
+    assert_eq!(installed(), original);
+    server.sh("umount /usr/local/share").ok();
+
     // Only the next daemon notices this old condition.
     for (flags, result) in [(next.as_str(), "upgraded"), ("--back", "went back")] {
         server.write("/etc/weft/weft.toml", "advertise = ['gone.invalid']\n");
