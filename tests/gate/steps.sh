@@ -240,7 +240,10 @@ step_profiles() {
     topics+=' external::all_kinds'
     for trait in ${WEFT_LAB_PROFILE:-$("$target/debug/lab-tool" profiles)}; do
         echo "round: WEFT_LAB_PROFILE=$trait"
-        WEFT_LAB_PROFILE=$trait scenarios "$topics" --test-threads 4 "${separate_topics[@]/#/--skip=}" || code=1
+        WEFT_LAB_PROFILE=$trait WEFT_LAB_PROFILED=$work/profiled \
+            scenarios "$topics" --test-threads 4 "${separate_topics[@]/#/--skip=}" || code=1
+        # Most scenarios of these topics use no profile, and would only repeat the first round.
+        topics=$(sort -u "$work/profiled") || return
     done
     return "$code"
 }

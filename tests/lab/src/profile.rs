@@ -4,6 +4,8 @@
 //! `WEFT_LAB_PROFILE`, such as `dhcp+crowded`. Without the variable, the lab's name selects them,
 //! so a scenario always gets the same ones.
 
+use std::fs::File;
+use std::io::Write;
 use std::time::Duration;
 
 use crate::command::Spawned;
@@ -13,6 +15,8 @@ use crate::lab::{Lab, has_ipv6};
 use crate::netns::Netns;
 
 const VARIABLE: &str = "WEFT_LAB_PROFILE";
+/// Names a file that collects the names of the scenarios that use a profile.
+const LIST_VARIABLE: &str = "WEFT_LAB_PROFILED";
 
 /// Number of idle containers on a crowded host.
 const IDLE: usize = 40;
@@ -73,9 +77,23 @@ const DRAWN: [&[Option<Trait>]; 2] = [
 #[derive(Debug, Clone, Default)]
 pub struct Profile(Vec<Trait>);
 
+fn list_scenario() {
+    let Some(path) = std::env::var_os(LIST_VARIABLE) else {
+        return;
+    };
+    let thread = std::thread::current();
+    let line = format!("{}\n", thread.name().expect("the thread of a scenario"));
+
+    let list = File::options().create(true).append(true).open(path);
+    list.and_then(|mut list| list.write_all(line.as_bytes()))
+        .unwrap_or_else(|error| panic!("{LIST_VARIABLE}: {error}"));
+}
+
 impl Profile {
     /// Returns the profile in the environment, or else that of this lab.
     pub(crate) fn of_lab(lab: &str) -> Self {
+        list_scenario();
+
         let Ok(names) = std::env::var(VARIABLE) else {
             return Self::drawn(lab);
         };
