@@ -166,6 +166,11 @@ fn wait_until_down(world: &World) {
     });
 }
 
+fn was_declared_down(world: &World) -> bool {
+    let events = weft(&world.hub, "events").ok();
+    events.contains("berlin is down")
+}
+
 fn is_container_in_berlin(actor: Actor) -> bool {
     matches!(actor.kind(), Kind::Run | Kind::Docker) && actor.0.site == Site::Berlin
 }
@@ -195,7 +200,9 @@ fn check_connection(world: &World, connection: &mut Connection) -> Result<(), St
     let Connection { actor, process } = connection;
     let has_substitute = actor.kind() == Kind::TargetByName;
     let may_end = match world.event {
-        Event::Restart | Event::Kill | Event::PolicyChange => false,
+        Event::Restart | Event::PolicyChange => false,
+        // On a busy machine, the next daemon can start after the target has failed over.
+        Event::Kill => has_substitute && was_declared_down(world),
         Event::PartialOutage => has_substitute,
         Event::Reboot if is_container_in_berlin(*actor) => return Ok(()),
         // As behind any firewall that has rebooted, a machine that waits for a reply gets none.
