@@ -31,16 +31,19 @@ impl HalfOpenQueue {
             return;
         }
         let away = view.away.iter().filter(|away| !away.is_removed);
-        let hosts: BTreeMap<_, _> = away.map(|a| (a.endpoint.ip, a.endpoint.node)).collect();
+        let servers: BTreeMap<_, _> = away.map(|a| (a.endpoint.ip, &a.endpoint)).collect();
 
         let open = ended.iter().filter(|flow| flow.is_open());
         self.insert(open.filter_map(|flow| {
-            let server = view.overlay_ip(flow.translated_to.ip())?;
-            let host = view.member(hosts.get(&server)?)?;
+            let server = servers.get(&view.overlay_ip(flow.translated_to.ip())?)?;
+            let host = view.member(&server.node)?;
             let end = TcpEnd {
                 here: flow.translated_to,
                 there: flow.translated_from,
-                link: TcpLink::Peer(host.number),
+                link: match server.is_outside() {
+                    true => TcpLink::Gateway(host.number),
+                    false => TcpLink::Peer(host.number),
+                },
             };
             Some((host.id, end))
         }));

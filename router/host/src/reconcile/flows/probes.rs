@@ -38,7 +38,7 @@ pub(super) fn to_probe<'a>(view: &View, deleted: impl Iterator<Item = &'a Tracke
             TcpLink::Veth(..) | TcpLink::Peer(_) => true,
             TcpLink::HostClient => is_established(flow),
             // Its probe is a SYN, which a policy may just have forbidden.
-            TcpLink::HostServer => false,
+            TcpLink::HostServer | TcpLink::Gateway(_) => false,
         }));
     }
     ends

@@ -99,7 +99,7 @@ fn reset(ends: &[TcpEnd]) -> io::Result<Vec<TcpEnd>> {
 /// host has deleted the old entry. A segment of the server can create one too, but in the other
 /// direction.
 fn is_reused(conntrack: &RawSocket, end: &TcpEnd) -> io::Result<bool> {
-    if !matches!(end.link, TcpLink::Peer(_)) {
+    if !matches!(end.link, TcpLink::Peer(_) | TcpLink::Gateway(_)) {
         return Ok(false);
     }
 

@@ -45,6 +45,8 @@ pub enum TcpLink {
     Veth(EndpointId, Ipv4Addr),
     /// The carrier to the end's host.
     Peer(PeerNumber),
+    /// The carrier to the gateway of an outside target.
+    Gateway(PeerNumber),
     /// `weft0`, to a client that is a program of the host or a machine outside.
     HostClient,
     /// `weft0`, to such a server.
@@ -59,7 +61,7 @@ impl TcpEnd {
         let flags = match self.link {
             TcpLink::Veth(..) | TcpLink::Peer(_) => ACK,
             TcpLink::HostClient => SYN | ACK,
-            TcpLink::HostServer => SYN,
+            TcpLink::HostServer | TcpLink::Gateway(_) => SYN,
         };
         Segment {
             flags,
@@ -137,7 +139,9 @@ impl Links {
             let (name, mac) = match *link {
                 TcpLink::Veth(id, ip) => (veth_name(&id), container_mac(ip)),
                 // Every peer is a neighbour on this carrier, also while it uses another one.
-                TcpLink::Peer(peer) => (UDP_CARRIER.to_owned(), peer_mac(peer)),
+                TcpLink::Peer(peer) | TcpLink::Gateway(peer) => {
+                    (UDP_CARRIER.to_owned(), peer_mac(peer))
+                }
                 TcpLink::HostClient | TcpLink::HostServer => {
                     (HOST_VETH_FAR.to_owned(), HOST_VETH_MAC)
                 }

@@ -114,6 +114,29 @@ fn connections_end_with_their_gateway_but_moved_ones_outlive_its_removal() {
 }
 
 #[test]
+fn a_target_learns_of_ended_connections_when_their_gateway_returns() {
+    for mode in ["off", "enforce"] {
+        let scene = Scene::new(&format!("outside-return-{mode}"));
+        let Scene { lab, hosts, db, .. } = &scene;
+        let [h1, h2, h3] = hosts;
+        weft(h1, "policy allow app db:80").ok();
+        weft(h1, &format!("policy {mode} default")).ok();
+
+        let mut clients = scene.connect(h2);
+        h2.isolate();
+        scene.are_reset(&mut clients);
+        let mut moved = scene.connect(h3);
+
+        h2.reconnect();
+        lab.wait("only the moved connections remain", 60, || {
+            established(db) == moved.len()
+        });
+        wait_for_answers(lab, &moved[0]);
+        assert_eq!(moved[1].ended(), None);
+    }
+}
+
+#[test]
 fn detaching_resets_open_connections() {
     let scene = Scene::new("outside-detach");
     let gateway = &scene.hosts[1];
