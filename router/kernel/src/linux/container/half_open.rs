@@ -75,13 +75,8 @@ fn reset(ends: &[TcpEnd]) -> io::Result<Vec<TcpEnd>> {
         let Some(index) = found else {
             continue;
         };
-        if answer.flags & (RST | SYN) != 0 {
-            open.swap_remove(index);
-            continue;
-        }
 
-        // If the reset arrives, the end answers the acknowledgement with a reset of its own.
-        for flags in [RST, ACK] {
+        for &flags in replies(&open[index].probe(), &answer) {
             let segment = Segment {
                 from: answer.to,
                 to: answer.from,
@@ -91,8 +86,22 @@ fn reset(ends: &[TcpEnd]) -> io::Result<Vec<TcpEnd>> {
             };
             links.send(&socket, open[index].link, &segment)?;
         }
+        if answer.flags & (RST | SYN) != 0 {
+            open.swap_remove(index);
+        }
     }
     Ok(open)
+}
+
+/// Returns the flags of the segments to send after an end's answer.
+fn replies(probe: &Segment, answer: &Segment) -> &'static [u8] {
+    match answer.flags & (RST | SYN) {
+        // If the reset arrives, the end answers the acknowledgement with a reset of its own.
+        0 => &[RST, ACK],
+        // The end was gone already, and its server takes the probe for a new connection.
+        SYN if probe.flags == SYN && answer.acknowledged == probe.sequence + 1 => &[RST],
+        _ => &[],
+    }
 }
 
 /// Whether a client has a new connection with these addresses to a server on another host. This

@@ -131,6 +131,9 @@ fn a_target_learns_of_ended_connections_when_their_gateway_returns() {
         lab.wait("only the moved connections remain", 60, || {
             established(db) == moved.len()
         });
+        lab.wait("the probes leave no handshake open", 3, || {
+            db.command("ss -Htn state syn-recv").ok().is_empty()
+        });
         wait_for_answers(lab, &moved[0]);
         assert_eq!(moved[1].ended(), None);
     }
