@@ -104,6 +104,10 @@ pub(crate) fn previous_program(installed: &str) -> String {
     format!("{installed}.before")
 }
 
+fn running_program(daemon: &Status) -> String {
+    format!("/proc/{}/exe", daemon.pid)
+}
+
 /// Upgrades one host. `None` restores the previous program.
 fn replace(
     host: &mut Host<'_>,
@@ -150,35 +154,55 @@ fn replace(
         return Ok((status, warnings, "went back"));
     };
     // They differ after an upgrade that was interrupted.
-    let running = format!("/proc/{}/exe", before.pid);
+    let running = running_program(&before);
     if is_same(host, &running, program) && is_same(host, &installed, program) {
         return Ok((before, DoctorWarnings::new(), "had it already"));
     }
 
     report(&host.name, "copying the program");
-    // Without CAP_SYS_PTRACE, even root can't read the running program.
-    copy(host, &running, &previous).or_else(|_| copy(host, &installed, &previous))?;
-    let installation = match host.install(program) {
-        // The program is replaced first, so there is nothing to undo.
-        Err(error) if !is_same(host, &installed, program) => return Err(error),
-        outcome => outcome,
-    };
+    // After a failure, `--back` must still lead to the program before the running one.
+    let earlier = format!("{previous}.earlier");
+    let has_earlier = rename(host, &previous, &earlier).is_ok();
+    let outcome = go_forward(host, program, &installed, &known, &before);
+    if outcome.is_ok() {
+        remove(host, &earlier)?;
+    } else if has_earlier {
+        // If the running program could not be restored, its copy is the way back.
+        let put_back = format!("mv -n {} {}", quoted(&earlier), quoted(&previous));
+        let _ = host.as_root(&put_back, &[]);
+    }
 
-    let changed = installation
+    let (status, warnings) = outcome?;
+    Ok((status, warnings, "upgraded"))
+}
+
+/// Installs and starts a program, or keeps the running one if that fails.
+fn go_forward(
+    host: &mut Host<'_>,
+    program: &Program,
+    installed: &str,
+    known: &Baseline<'_>,
+    before: &Status,
+) -> anyhow::Result<(Status, DoctorWarnings)> {
+    let previous = previous_program(installed);
+    // Without CAP_SYS_PTRACE, even root can't read the running program.
+    copy(host, &running_program(before), &previous)
+        .or_else(|_| copy(host, installed, &previous))?;
+
+    let changed = host
+        .install(program)
         .and_then(|()| known.compare(&before.version, host.findings()))
         .and_then(|_| restart(host))
-        .and_then(|()| check(host, &before, &known));
-    if let Err(error) = changed {
+        .and_then(|()| check(host, before, known));
+    if let Err(error) = &changed {
         report(
             &host.name,
             "problems with the new program; restoring the old one",
         );
-        restore(host, &previous, &installed, &before)
-            .with_context(|| format!("{error:#}; the old program does not start either"))?;
-        return Err(error);
+        restore(host, &previous, installed, before)
+            .with_context(|| format!("{error:#}; can't restore the old program"))?;
     }
-    let (status, warnings) = changed?;
-    Ok((status, warnings, "upgraded"))
+    changed
 }
 
 /// Starts the previous program, or keeps the present one if that fails.
@@ -194,17 +218,20 @@ fn go_back(host: &Host<'_>, installed: &str, before: &Status) -> anyhow::Result<
             "the previous program does not start; restoring the present one",
         );
         restore(host, &present, installed, before)
-            .with_context(|| format!("{error:#}; the present program does not start either"))?;
+            .with_context(|| format!("{error:#}; can't restore the present program"))?;
     }
-    host.as_root(&format!("rm -f {}", quoted(&present)), &[])?;
+    remove(host, &present)?;
     started
 }
 
-/// Undoes a change of the program with the copy `saved`.
+/// Undoes a change of the program, and uses up the copy `saved`.
 fn restore(host: &Host<'_>, saved: &str, installed: &str, before: &Status) -> anyhow::Result<()> {
-    copy(host, saved, installed)?;
+    // The disk can be too full for another copy.
+    rename(host, saved, installed)?;
+    remove(host, &format!("{installed}.new"))?;
+
     // The other program's units can be the cause of its failure.
-    let install = install_command(saved, host.prefix().unwrap_or_default());
+    let install = install_command(installed, host.prefix().unwrap_or_default());
     if let Err(error) = host.as_root(&install, &[]) {
         let text = format!("warning: can't restore the service's files: {error:#}");
         report(&host.name, &text);
@@ -257,6 +284,16 @@ fn copy(host: &Host<'_>, from: &str, to: &str) -> anyhow::Result<()> {
     let [from, to] = [from, to].map(quoted);
     let copy = format!("cp -p {from} {to}.new && mv {to}.new {to}");
     host.as_root(&format!("sh -c {}", quoted(&copy)), &[])
+        .map(drop)
+}
+
+fn rename(host: &Host<'_>, from: &str, to: &str) -> anyhow::Result<()> {
+    let rename = format!("mv -f {} {}", quoted(from), quoted(to));
+    host.as_root(&rename, &[]).map(drop)
+}
+
+fn remove(host: &Host<'_>, path: &str) -> anyhow::Result<()> {
+    host.as_root(&format!("rm -f {}", quoted(path)), &[])
         .map(drop)
 }
 

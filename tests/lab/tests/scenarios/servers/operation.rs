@@ -341,4 +341,11 @@ fn only_a_new_failure_of_weft_undoes_an_upgrade() {
     break_next_daemon();
     upgrade(&format!("{next} --accept metrics-refused")).ok();
     assert_ne!(installed(), original);
+
+    // A failed upgrade leaves the way back as it was.
+    upgrade("--program /bin/false").fails_with(1);
+    let programs = server.sh("cd /usr/local/bin; echo weft*").ok();
+    assert_eq!(programs.trim(), "weft weft.before");
+    upgrade("--back").ok();
+    assert_eq!(installed(), original);
 }
