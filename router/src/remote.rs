@@ -23,11 +23,12 @@ use ssh::Ssh;
 use crate::show::{or_dash, table};
 
 pub(crate) use host::PROGRAMS;
+pub(crate) use program::Copies;
 pub(crate) use run::{
     AWAITS_REPLICAS_VARIABLE, DEFERRED_STATUS, MAY_DEFER_VARIABLE, RunRequest, run,
 };
 pub(crate) use up::{Row, UpRequest, up};
-pub(crate) use upgrade::{UpgradeArgs, previous_program, upgrade};
+pub(crate) use upgrade::{UpgradeArgs, upgrade};
 
 /// Connects to each host. One after the other, because ssh may ask questions. Returns the names of
 /// hosts that can't be reached.

@@ -16,7 +16,7 @@ use weft_host::system::whole_file;
 use weft_model::command;
 
 use crate::cli::{Cli, help};
-use crate::remote::previous_program;
+use crate::remote::Copies;
 use crate::show;
 
 /// systemd units.
@@ -263,11 +263,11 @@ fn remove(prefix: &Path) -> anyhow::Result<()> {
     service::remove();
 
     let files = files(prefix)?.into_iter().map(|file| file.path);
-    let previous = previous_program(&installed(prefix));
-    let others = [previous.as_str(), openrc::SCRIPT, openrc::SETTINGS].map(PathBuf::from);
+    let copies = Copies::of(&installed(prefix)).paths();
+    let others = [openrc::SCRIPT, openrc::SETTINGS].map(PathBuf::from);
     // Versions before 0.6.0 put the units below every prefix.
     let units = UNITS.map(|(name, _)| prefix.join(UNITS_BELOW_PREFIX).join(name));
-    for path in files.chain(others).chain(units) {
+    for path in files.chain(copies).chain(others).chain(units) {
         match fs::remove_file(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 bail!("can't remove {}: {error}", path.display());

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use weft_model::control::Readiness;
 use weft_model::shell::quoted;
 
-use super::program::Program;
+use super::program::{Copies, Program};
 use super::shell::{Shell, Variables};
 use super::ssh::{Connection, Ssh, last_words};
 
@@ -46,7 +46,8 @@ pub(super) struct Host<'a> {
     pub(super) name: String,
     pub(super) shell: Shell<'a>,
     root: Root,
-    machine: String,
+    /// Processor, as `uname -m` names it.
+    pub(super) machine: String,
     /// Notes of weft on the host that the user has seen.
     notes: RefCell<BTreeSet<String>>,
     /// Path of the installed program.
@@ -246,9 +247,22 @@ impl<'a> Host<'a> {
         program.check(&self.machine)?;
         let prefix = self.prefix().map_or_else(|| self.writable_prefix(), Ok)?;
         let path = format!("{prefix}/bin/weft");
-        let received = format!("{path}.new");
-        let new = quoted(&received);
+        let received = Copies::of(&path).partial;
 
+        let outcome = self.install_through(&received, program, prefix);
+        outcome.and(self.remove(&received))?;
+        self.weft = Some(path);
+        Ok(())
+    }
+
+    /// Copies the program to the file `received`, and lets it install itself from there.
+    fn install_through(
+        &self,
+        received: &str,
+        program: &Program,
+        prefix: &str,
+    ) -> anyhow::Result<()> {
+        let new = quoted(received);
         let receive = format!("sh -c {} {new}", quoted(RECEIVE));
         self.as_root(&receive, &program.bytes)
             .context("can't copy the program")?;
@@ -257,10 +271,14 @@ impl<'a> Host<'a> {
              with --program",
         )?;
 
-        self.as_root(&install_command(&received, prefix), &[])?;
-        self.as_root(&format!("rm -f {new}"), &[])?;
-        self.weft = Some(path);
-        Ok(())
+        self.as_root(&install_command(received, prefix), &[])
+            .map(drop)
+    }
+
+    /// Removes a file if it exists.
+    pub(super) fn remove(&self, path: &str) -> anyhow::Result<()> {
+        self.as_root(&format!("rm -f {}", quoted(path)), &[])
+            .map(drop)
     }
 
     /// Findings of `weft doctor`.

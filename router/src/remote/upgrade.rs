@@ -14,7 +14,7 @@ use weft_model::shell::quoted;
 
 use self::baseline::Baseline;
 use super::host::{DoctorWarnings, Host, Status, install_command};
-use super::program::Program;
+use super::program::{Copies, Program};
 use super::shell::{Shell, Variables};
 use super::ssh::Ssh;
 use super::up::Row;
@@ -99,11 +99,6 @@ pub(crate) fn upgrade(args: &UpgradeArgs, variables: Variables) -> anyhow::Resul
     Ok(ExitCode::SUCCESS)
 }
 
-/// Path of the copy that an upgrade keeps of an installed program.
-pub(crate) fn previous_program(installed: &str) -> String {
-    format!("{installed}.before")
-}
-
 fn running_program(daemon: &Status) -> String {
     format!("/proc/{}/exe", daemon.pid)
 }
@@ -128,7 +123,9 @@ fn replace(
             command!("weft up --on {}", host.name)
         ),
     };
-    let previous = previous_program(&installed);
+    let Copies {
+        previous, earlier, ..
+    } = Copies::of(&installed);
     if program.is_none() {
         host.as_root(&format!("test -e {}", quoted(&previous)), &[])
             .context("there is no previous program")?;
@@ -159,13 +156,13 @@ fn replace(
         return Ok((before, DoctorWarnings::new(), "had it already"));
     }
 
+    program.check(&host.machine)?;
     report(&host.name, "copying the program");
     // After a failure, `--back` must still lead to the program before the running one.
-    let earlier = format!("{previous}.earlier");
     let has_earlier = rename(host, &previous, &earlier).is_ok();
     let outcome = go_forward(host, program, &installed, &known, &before);
     if outcome.is_ok() {
-        remove(host, &earlier)?;
+        host.remove(&earlier)?;
     } else if has_earlier {
         // If the running program could not be restored, its copy is the way back.
         let put_back = format!("mv -n {} {}", quoted(&earlier), quoted(&previous));
@@ -184,10 +181,12 @@ fn go_forward(
     known: &Baseline<'_>,
     before: &Status,
 ) -> anyhow::Result<(Status, DoctorWarnings)> {
-    let previous = previous_program(installed);
+    let Copies {
+        previous, partial, ..
+    } = Copies::of(installed);
     // Without CAP_SYS_PTRACE, even root can't read the running program.
-    copy(host, &running_program(before), &previous)
-        .or_else(|_| copy(host, installed, &previous))?;
+    copy(host, &running_program(before), &partial, &previous)
+        .or_else(|_| copy(host, installed, &partial, &previous))?;
 
     let changed = host
         .install(program)
@@ -207,9 +206,14 @@ fn go_forward(
 
 /// Starts the previous program, or keeps the present one if that fails.
 fn go_back(host: &Host<'_>, installed: &str, before: &Status) -> anyhow::Result<()> {
-    let present = format!("{installed}.present");
-    copy(host, installed, &present)?;
-    copy(host, &previous_program(installed), installed)?;
+    let Copies {
+        previous,
+        present,
+        partial,
+        ..
+    } = Copies::of(installed);
+    copy(host, installed, &partial, &present)?;
+    copy(host, &previous, &partial, installed)?;
 
     let started = restart(host);
     if let Err(error) = &started {
@@ -220,7 +224,7 @@ fn go_back(host: &Host<'_>, installed: &str, before: &Status) -> anyhow::Result<
         restore(host, &present, installed, before)
             .with_context(|| format!("{error:#}; can't restore the present program"))?;
     }
-    remove(host, &present)?;
+    host.remove(&present)?;
     started
 }
 
@@ -228,7 +232,6 @@ fn go_back(host: &Host<'_>, installed: &str, before: &Status) -> anyhow::Result<
 fn restore(host: &Host<'_>, saved: &str, installed: &str, before: &Status) -> anyhow::Result<()> {
     // The disk can be too full for another copy.
     rename(host, saved, installed)?;
-    remove(host, &format!("{installed}.new"))?;
 
     // The other program's units can be the cause of its failure.
     let install = install_command(installed, host.prefix().unwrap_or_default());
@@ -279,10 +282,12 @@ fn check(
     Ok((status, warnings))
 }
 
-/// Copies a program atomically.
-fn copy(host: &Host<'_>, from: &str, to: &str) -> anyhow::Result<()> {
-    let [from, to] = [from, to].map(quoted);
-    let copy = format!("cp -p {from} {to}.new && mv {to}.new {to}");
+/// Copies a program atomically, through a temporary file.
+fn copy(host: &Host<'_>, from: &str, through: &str, to: &str) -> anyhow::Result<()> {
+    let [from, through, to] = [from, through, to].map(quoted);
+    // Half a copy would keep a full disk full.
+    let copy =
+        format!("cp -p {from} {through} && mv {through} {to} || {{ rm -f {through}; false; }}");
     host.as_root(&format!("sh -c {}", quoted(&copy)), &[])
         .map(drop)
 }
@@ -290,11 +295,6 @@ fn copy(host: &Host<'_>, from: &str, to: &str) -> anyhow::Result<()> {
 fn rename(host: &Host<'_>, from: &str, to: &str) -> anyhow::Result<()> {
     let rename = format!("mv -f {} {}", quoted(from), quoted(to));
     host.as_root(&rename, &[]).map(drop)
-}
-
-fn remove(host: &Host<'_>, path: &str) -> anyhow::Result<()> {
-    host.as_root(&format!("rm -f {}", quoted(path)), &[])
-        .map(drop)
 }
 
 /// Whether a file of the host is this program.

@@ -290,6 +290,10 @@ fn server_with_a_read_only_usr_is_installed_upgraded_and_cleaned() {
     ];
     assert_eq!(done(&laptop.weft(&upgrade).json()), ["upgraded"]);
 
+    // Interrupted upgrades leave these files.
+    server
+        .sh("cd /opt/bin; touch weft.new weft.present weft.before.earlier")
+        .ok();
     laptop
         .0
         .sh("weft --on h1 reset; weft --on h1 install --remove")
@@ -344,6 +348,16 @@ fn only_a_new_failure_of_weft_undoes_an_upgrade() {
 
     // A failed upgrade leaves the way back as it was.
     upgrade("--program /bin/false").fails_with(1);
+    // This byte of the header names the processor.
+    laptop
+        .0
+        .sh("cp /bin/true foreign; printf x | dd of=foreign bs=1 seek=18 conv=notrunc")
+        .ok();
+    let error = upgrade("--program foreign").fails_with(1);
+    assert!(
+        error.contains("processor is") && !error.contains("restoring"),
+        "{error}"
+    );
     let programs = server.sh("cd /usr/local/bin; echo weft*").ok();
     assert_eq!(programs.trim(), "weft weft.before");
     upgrade("--back").ok();
