@@ -188,8 +188,8 @@ fn a_flood_is_limited_named_and_harms_no_others() {
         h1.serve("loud", &[]),
         h2.serve("b", &[]),
     );
-    let mut counted = b.spawn_tool(&h2, "counted", &["count-group", "239.1.1.1:5000"]);
-    counted.wait_for("ready", Duration::from_secs(10));
+    let calm = join(&h2, &b, "239.1.1.1:5000");
+    reaches(&lab, &a, "239.1.1.1:5000", "begin", &[&calm]);
     let flooded = join(&h2, &b, "239.9.9.9:5000");
     reaches(&lab, &loud, "239.9.9.9:5000", "begin", &[&flooded]);
     let mut flood = loud.spawn_tool(
@@ -199,10 +199,9 @@ fn a_flood_is_limited_named_and_harms_no_others() {
     );
     let sent = a.tool(&["to-group", "239.1.1.1:5000", "1000", "200", "100", "calm"]);
     assert!(sent.is_ok());
-    counted.wait(Duration::from_secs(30));
-    let came = counted.stdout();
-    let came: u32 = came.trim().rsplit(' ').next().unwrap().parse().unwrap();
-    assert!(came >= 950, "{came} of 1000");
+    lab.wait("950 of the 1,000 calm datagrams", 30, || {
+        calm.stdout().matches("calm").count() >= 950
+    });
     lab.wait("the excess is named", 20, || {
         h1.weft(&["status"])
             .ok()
