@@ -15,7 +15,7 @@ fn names(events: &[Value]) -> Vec<&str> {
 }
 
 /// Has an event been recorded whose field `peer`, or another one, has this value?
-fn has(host: &Host, event: &str, (field, value): (&str, &str)) -> bool {
+pub(crate) fn has(host: &Host, event: &str, (field, value): (&str, &str)) -> bool {
     let all = events(host, &[]);
     let mut of_it = all.iter().filter(|e| e["event"] == event);
     of_it.any(|e| e["fields"][field] == value)

@@ -167,8 +167,7 @@ fn wait_until_down(world: &World) {
 }
 
 fn was_declared_down(world: &World) -> bool {
-    let events = weft(&world.hub, "events").ok();
-    events.contains("berlin is down")
+    crate::events::has(&world.hub, "node-down", ("peer", "berlin"))
 }
 
 fn is_container_in_berlin(actor: Actor) -> bool {
