@@ -243,14 +243,14 @@ step_profiles() {
         WEFT_LAB_PROFILE=$trait WEFT_LAB_PROFILED=$work/profiled \
             scenarios "$topics" --test-threads 4 "${separate_topics[@]/#/--skip=}" || code=1
         # Most scenarios of these topics use no profile, and would only repeat the first round.
-        topics=$(sort -u "$work/profiled") || return
+        [[ ! -e $work/profiled ]] || topics=$(sort -u "$work/profiled")
     done
     return "$code"
 }
 
 # Runs a cluster of three dozen daemons. They need the whole machine, even with an optimized build.
 step_large() {
-    needs_root && packaging/need "${compiler_packages[@]}" "${host_packages[@]}" && tests/released || return
+    needs_root && packaging/need "${compiler_packages[@]}" "${host_packages[@]}" && tests/released 0.2.0 || return
     cargo build --locked --release -p weft -p weft-lab || return
     WEFT_BIN_DIR=$target/release scenarios large::sessions
 }
