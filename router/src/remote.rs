@@ -7,6 +7,7 @@
 //!          └──────────────────────ssh──▶ h2: install, up --join - ◀──┘
 //! ```
 
+mod copies;
 mod host;
 mod program;
 mod run;
@@ -22,8 +23,8 @@ use ssh::Ssh;
 
 use crate::show::{or_dash, table};
 
+pub(crate) use copies::Copies;
 pub(crate) use host::PROGRAMS;
-pub(crate) use program::Copies;
 pub(crate) use run::{
     AWAITS_REPLICAS_VARIABLE, DEFERRED_STATUS, MAY_DEFER_VARIABLE, RunRequest, run,
 };

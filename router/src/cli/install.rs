@@ -253,6 +253,14 @@ pub(super) fn forget_networks() -> anyhow::Result<()> {
 }
 
 fn remove(prefix: &Path) -> anyhow::Result<()> {
+    let this_program = std::env::current_exe().unwrap_or_default();
+    if this_program.ends_with("bin/weft") && !Path::new(&installed(prefix)).exists() {
+        bail!(
+            "weft is not installed in {}; to remove {}, pass its --prefix, or remove its package",
+            prefix.display(),
+            this_program.display()
+        );
+    }
     if Path::new(DEFAULT_STATE_DIR).join("identity.key").exists() {
         bail!("this host is in a cluster; first leave it: weft reset");
     }
@@ -267,7 +275,8 @@ fn remove(prefix: &Path) -> anyhow::Result<()> {
     let others = [openrc::SCRIPT, openrc::SETTINGS].map(PathBuf::from);
     // Versions before 0.6.0 put the units below every prefix.
     let units = UNITS.map(|(name, _)| prefix.join(UNITS_BELOW_PREFIX).join(name));
-    for path in files.chain(copies).chain(others).chain(units) {
+    // The program goes last, so that the command can be repeated after a failure.
+    for path in files.chain(copies).chain(others).chain(units).rev() {
         match fs::remove_file(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 bail!("can't remove {}: {error}", path.display());

@@ -9,7 +9,8 @@ use serde::Deserialize;
 use weft_model::control::Readiness;
 use weft_model::shell::quoted;
 
-use super::program::{Copies, Program};
+use super::copies::Copies;
+use super::program::Program;
 use super::shell::{Shell, Variables};
 use super::ssh::{Connection, Ssh, last_words};
 
@@ -273,6 +274,16 @@ impl<'a> Host<'a> {
 
         self.as_root(&install_command(received, prefix), &[])
             .map(drop)
+    }
+
+    /// Lets the installed program write its own units and other files, unless a package has them.
+    pub(super) fn complete_installation(&self) {
+        if let Some((weft, prefix)) = self.weft.as_deref().zip(self.prefix())
+            && let Err(error) = self.as_root(&install_command(weft, prefix), &[])
+        {
+            let text = format!("warning: can't install the service's files: {error:#}");
+            super::report(&self.name, &text);
+        }
     }
 
     /// Removes a file if it exists.

@@ -62,33 +62,6 @@ impl Program {
     }
 }
 
-/// Paths of the copies beside an installed program. Only `previous` outlasts a complete upgrade.
-pub(crate) struct Copies {
-    /// The program for `weft upgrade --back`.
-    pub(super) previous: String,
-    /// The former `previous`, until an upgrade has succeeded.
-    pub(super) earlier: String,
-    /// The installed program, until `--back` has succeeded.
-    pub(super) present: String,
-    /// A copy that is being written.
-    pub(super) partial: String,
-}
-
-impl Copies {
-    pub(crate) fn of(installed: &str) -> Self {
-        Self {
-            previous: format!("{installed}.before"),
-            earlier: format!("{installed}.before.earlier"),
-            present: format!("{installed}.present"),
-            partial: format!("{installed}.new"),
-        }
-    }
-
-    pub(crate) fn paths(self) -> [PathBuf; 4] {
-        [self.previous, self.earlier, self.present, self.partial].map(PathBuf::from)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

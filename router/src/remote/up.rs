@@ -209,6 +209,9 @@ fn start(
     if host.weft.is_none() {
         report(&host.name, "installing weft");
         host.install(program)?;
+    } else {
+        // An earlier attempt can have failed after it wrote the program.
+        host.complete_installation();
     }
     for text in host.findings().values() {
         report(&host.name, text);

@@ -2,6 +2,7 @@
 //! has problems afterwards.
 
 mod baseline;
+mod files;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -13,8 +14,10 @@ use weft_model::command;
 use weft_model::shell::quoted;
 
 use self::baseline::Baseline;
+use self::files::{conclude, copy, digest, rename, running_program, save_running};
+use super::copies::Copies;
 use super::host::{DoctorWarnings, Host, Status, install_command};
-use super::program::{Copies, Program};
+use super::program::Program;
 use super::shell::{Shell, Variables};
 use super::ssh::Ssh;
 use super::up::Row;
@@ -25,6 +28,9 @@ use crate::show::JsonFlag;
 /// How long the new daemon may take to see as many nodes as the old one.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(500);
+
+/// A host's status and new warnings, and what was done there.
+type Outcome = (Status, DoctorWarnings, &'static str);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -99,16 +105,12 @@ pub(crate) fn upgrade(args: &UpgradeArgs, variables: Variables) -> anyhow::Resul
     Ok(ExitCode::SUCCESS)
 }
 
-fn running_program(daemon: &Status) -> String {
-    format!("/proc/{}/exe", daemon.pid)
-}
-
 /// Upgrades one host. `None` restores the previous program.
 fn replace(
     host: &mut Host<'_>,
     program: Option<&Program>,
     accepted: &[String],
-) -> anyhow::Result<(Status, DoctorWarnings, &'static str)> {
+) -> anyhow::Result<Outcome> {
     let installed = match host.weft.clone() {
         Some(path) if host.prefix().is_some() => path,
         Some(path) => bail!(
@@ -123,11 +125,10 @@ fn replace(
             command!("weft up --on {}", host.name)
         ),
     };
-    let Copies {
-        previous, earlier, ..
-    } = Copies::of(&installed);
+    let copies = Copies::of(&installed);
     if program.is_none() {
-        host.as_root(&format!("test -e {}", quoted(&previous)), &[])
+        conclude(host, &copies)?;
+        host.as_root(&format!("test -e {}", quoted(&copies.previous)), &[])
             .context("there is no previous program")?;
     }
 
@@ -135,7 +136,7 @@ fn replace(
         Some(_) => "weft is not running; start it with: weft up".to_owned(),
         None => format!(
             "weft is not running; to go back, run on that host: {} && weft up",
-            install_command(&previous, host.prefix().unwrap_or_default())
+            install_command(&copies.previous, host.prefix().unwrap_or_default())
         ),
     })?;
     let known = Baseline {
@@ -145,108 +146,106 @@ fn replace(
     };
 
     let Some(program) = program else {
-        go_back(host, &installed, &before)?;
+        go_back(host, &copies, &before)?;
         let (status, warnings) =
             check(host, &before, &known).context("the previous program runs now")?;
         return Ok((status, warnings, "went back"));
     };
-    // They differ after an upgrade that was interrupted.
-    let running = running_program(&before);
-    if is_same(host, &running, program) && is_same(host, &installed, program) {
-        return Ok((before, DoctorWarnings::new(), "had it already"));
-    }
-
-    program.check(&host.machine)?;
-    report(&host.name, "copying the program");
-    // After a failure, `--back` must still lead to the program before the running one.
-    let has_earlier = rename(host, &previous, &earlier).is_ok();
-    let outcome = go_forward(host, program, &installed, &known, &before);
-    if outcome.is_ok() {
-        host.remove(&earlier)?;
-    } else if has_earlier {
-        // If the running program could not be restored, its copy is the way back.
-        let put_back = format!("mv -n {} {}", quoted(&earlier), quoted(&previous));
-        let _ = host.as_root(&put_back, &[]);
-    }
-
-    let (status, warnings) = outcome?;
-    Ok((status, warnings, "upgraded"))
+    go_forward(host, program, &copies, known, &before)
 }
 
-/// Installs and starts a program, or keeps the running one if that fails.
+/// Installs and starts a program, or keeps the working one if that fails.
 fn go_forward(
     host: &mut Host<'_>,
     program: &Program,
-    installed: &str,
-    known: &Baseline<'_>,
+    copies: &Copies,
+    mut known: Baseline<'_>,
     before: &Status,
-) -> anyhow::Result<(Status, DoctorWarnings)> {
-    let Copies {
-        previous, partial, ..
-    } = Copies::of(installed);
-    // Without CAP_SYS_PTRACE, even root can't read the running program.
-    copy(host, &running_program(before), &partial, &previous)
-        .or_else(|_| copy(host, installed, &partial, &previous))?;
+) -> anyhow::Result<Outcome> {
+    let wanted = Some(program.digest());
+    let is_installed = digest(host, &copies.installed) == wanted;
+    let running = digest(host, &running_program(before));
+    let replaced = digest(host, &copies.replaced);
+    let is_resumed = is_installed && replaced.is_some();
+    if is_installed && running == wanted && !is_resumed {
+        return Ok((before.clone(), DoctorWarnings::new(), "had it already"));
+    }
 
+    program.check(&host.machine)?;
+    let mut working_pid = Some(before.pid);
+    if !is_resumed {
+        conclude(host, copies)?;
+        save_running(host, copies, before, &copies.replaced)?;
+    } else if running != replaced {
+        // The new program runs without having passed its checks, so each failure can be its own.
+        report(&host.name, "completing an interrupted upgrade");
+        known.findings.clear();
+        working_pid = None;
+    }
+
+    report(&host.name, "copying the program");
     let changed = host
         .install(program)
         .and_then(|()| known.compare(&before.version, host.findings()))
         .and_then(|_| restart(host))
-        .and_then(|()| check(host, before, known));
+        .and_then(|()| check(host, before, &known));
     if let Err(error) = &changed {
         report(
             &host.name,
             "problems with the new program; restoring the old one",
         );
-        restore(host, &previous, installed, before)
+        restore(host, copies, &copies.replaced, working_pid)
             .with_context(|| format!("{error:#}; can't restore the old program"))?;
     }
-    changed
+
+    let (status, warnings) = changed?;
+    conclude(host, copies)?;
+    Ok((status, warnings, "upgraded"))
 }
 
 /// Starts the previous program, or keeps the present one if that fails.
-fn go_back(host: &Host<'_>, installed: &str, before: &Status) -> anyhow::Result<()> {
-    let Copies {
-        previous,
-        present,
-        partial,
-        ..
-    } = Copies::of(installed);
-    copy(host, installed, &partial, &present)?;
-    copy(host, &previous, &partial, installed)?;
+fn go_back(host: &Host<'_>, copies: &Copies, before: &Status) -> anyhow::Result<()> {
+    save_running(host, copies, before, &copies.present)?;
 
-    let started = restart(host);
+    let started = copy(host, copies, &copies.previous, &copies.installed).and_then(|()| {
+        host.complete_installation();
+        restart(host)
+    });
     if let Err(error) = &started {
         report(
             &host.name,
-            "the previous program does not start; restoring the present one",
+            "problems with the previous program; restoring the present one",
         );
-        restore(host, &present, installed, before)
+        restore(host, copies, &copies.present, Some(before.pid))
             .with_context(|| format!("{error:#}; can't restore the present program"))?;
     }
-    host.remove(&present)?;
-    started
+    started?;
+    host.remove(&copies.present)
 }
 
-/// Undoes a change of the program, and uses up the copy `saved`.
-fn restore(host: &Host<'_>, saved: &str, installed: &str, before: &Status) -> anyhow::Result<()> {
+/// Undoes a change of the program, and uses up the copy `saved`. The daemon with `working_pid` runs
+/// that program already.
+fn restore(
+    host: &Host<'_>,
+    copies: &Copies,
+    saved: &str,
+    working_pid: Option<u32>,
+) -> anyhow::Result<()> {
     // The disk can be too full for another copy.
-    rename(host, saved, installed)?;
-
+    rename(host, saved, &copies.installed)?;
     // The other program's units can be the cause of its failure.
-    let install = install_command(installed, host.prefix().unwrap_or_default());
-    if let Err(error) = host.as_root(&install, &[]) {
-        let text = format!("warning: can't restore the service's files: {error:#}");
-        report(&host.name, &text);
-    }
-    start_restored(host, before)
+    host.complete_installation();
+    start_restored(host, working_pid)
 }
 
 /// Returns once a daemon runs the restored program. The service manager keeps starting the failed
 /// daemon, so each command can meet one that is not ready.
-fn start_restored(host: &Host<'_>, before: &Status) -> anyhow::Result<()> {
+fn start_restored(host: &Host<'_>, working_pid: Option<u32>) -> anyhow::Result<()> {
     let attempt = || {
-        if host.status()?.is_none_or(|status| status.pid != before.pid) {
+        if host
+            .status()?
+            .is_none_or(|status| Some(status.pid) != working_pid)
+        {
             host.weft("restart", &[])
                 .or_else(|_| host.weft("up", &[]))?;
         }
@@ -280,27 +279,6 @@ fn check(
         report(&host.name, &format!("warning: {text}"));
     }
     Ok((status, warnings))
-}
-
-/// Copies a program atomically, through a temporary file.
-fn copy(host: &Host<'_>, from: &str, through: &str, to: &str) -> anyhow::Result<()> {
-    let [from, through, to] = [from, through, to].map(quoted);
-    // Half a copy would keep a full disk full.
-    let copy =
-        format!("cp -p {from} {through} && mv {through} {to} || {{ rm -f {through}; false; }}");
-    host.as_root(&format!("sh -c {}", quoted(&copy)), &[])
-        .map(drop)
-}
-
-fn rename(host: &Host<'_>, from: &str, to: &str) -> anyhow::Result<()> {
-    let rename = format!("mv -f {} {}", quoted(from), quoted(to));
-    host.as_root(&rename, &[]).map(drop)
-}
-
-/// Whether a file of the host is this program.
-fn is_same(host: &Host<'_>, path: &str, program: &Program) -> bool {
-    let output = host.as_root(&format!("sha256sum {}", quoted(path)), &[]);
-    output.is_ok_and(|output| output.starts_with(&program.digest()))
 }
 
 fn wait_for_nodes(host: &Host<'_>, before: &Status) -> anyhow::Result<Status> {

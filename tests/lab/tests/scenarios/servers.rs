@@ -1,5 +1,6 @@
 //! Rented servers that are set up from a laptop by ssh, with real systemd and sshd.
 
+mod interruptions;
 mod operation;
 
 use serde_json::Value;

@@ -7,7 +7,7 @@ use super::{Laptop, TRACES, done};
 use crate::config::{advice, setting_in};
 
 /// A laptop that reaches one server by every name, as root and as `ops`.
-fn laptop_and_server(lab: &Lab) -> (Laptop, Server) {
+pub(super) fn laptop_and_server(lab: &Lab) -> (Laptop, Server) {
     let subnet = lab.subnet("a");
     let laptop = Laptop::boot(&lab.host("laptop", &subnet));
     let server = Server::boot(&lab.host("h1", &subnet));
@@ -169,6 +169,11 @@ fn a_host_with_a_strict_umask_and_its_own_prefix_upgrades_itself() {
 
     sh("weft config set relay false").ok();
     assert_eq!(sh("find /opt/mesh /etc/weft ! -perm -o=r").ok(), "");
+
+    let error = sh("weft reset; weft install --remove").fails_with(1);
+    assert!(error.contains("--prefix"), "{error}");
+    sh("weft install --remove --prefix /opt/mesh").ok();
+    assert_eq!(sh("find /opt/mesh -type f").ok(), "");
 }
 
 fn reload_is_safe(server: &Server) {
@@ -292,7 +297,7 @@ fn server_with_a_read_only_usr_is_installed_upgraded_and_cleaned() {
 
     // Interrupted upgrades leave these files.
     server
-        .sh("cd /opt/bin; touch weft.new weft.present weft.before.earlier")
+        .sh("cd /opt/bin; touch weft.new weft.present weft.replaced")
         .ok();
     laptop
         .0

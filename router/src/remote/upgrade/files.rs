@@ -1,0 +1,54 @@
+//! Compares, copies and renames the programs of a host.
+
+use weft_model::shell::quoted;
+
+use crate::remote::copies::Copies;
+use crate::remote::host::{Host, Status};
+
+pub(super) fn running_program(daemon: &Status) -> String {
+    format!("/proc/{}/exe", daemon.pid)
+}
+
+/// Returns `None` if the file is missing or unreadable.
+pub(super) fn digest(host: &Host<'_>, path: &str) -> Option<String> {
+    let output = host.as_root(&format!("sha256sum {}", quoted(path)), &[]);
+    output.ok()?.split_whitespace().next().map(str::to_owned)
+}
+
+/// Copies the daemon's program. After an interruption, another one can be installed.
+pub(super) fn save_running(
+    host: &Host<'_>,
+    copies: &Copies,
+    daemon: &Status,
+    to: &str,
+) -> anyhow::Result<()> {
+    // Without CAP_SYS_PTRACE, even root can't read the running program.
+    copy(host, copies, &running_program(daemon), to)
+        .or_else(|_| copy(host, copies, &copies.installed, to))
+}
+
+/// Ends an upgrade, if one has begun: the program that it has replaced becomes the way back.
+pub(super) fn conclude(host: &Host<'_>, copies: &Copies) -> anyhow::Result<()> {
+    match digest(host, &copies.replaced) {
+        None => Ok(()),
+        // Nothing was replaced, so the way back stays the same.
+        replaced if replaced == digest(host, &copies.installed) => host.remove(&copies.replaced),
+        Some(_) => rename(host, &copies.replaced, &copies.previous),
+    }
+}
+
+/// Copies a program atomically.
+pub(super) fn copy(host: &Host<'_>, copies: &Copies, from: &str, to: &str) -> anyhow::Result<()> {
+    let copy = format!("cp -p {} {}", quoted(from), quoted(&copies.partial));
+    if let Err(error) = host.as_root(&copy, &[]) {
+        // Half a copy would keep a full disk full.
+        let _ = host.remove(&copies.partial);
+        return Err(error);
+    }
+    rename(host, &copies.partial, to)
+}
+
+pub(super) fn rename(host: &Host<'_>, from: &str, to: &str) -> anyhow::Result<()> {
+    let rename = format!("mv -f {} {}", quoted(from), quoted(to));
+    host.as_root(&rename, &[]).map(drop)
+}

@@ -1,0 +1,77 @@
+//! Installations and upgrades that end halfway, and are repeated.
+
+use weft_lab::{Lab, Server};
+
+use super::operation::laptop_and_server;
+use super::{Laptop, done};
+
+/// Runs ssh, and kills its caller after a command that matches `$LAST`.
+const INTERRUPTING_SSH: &str = r#"#!/bin/sh
+/usr/bin/ssh "$@" || exit
+case "$*" in *$LAST*) kill -9 $PPID ;; esac
+"#;
+
+fn interrupt(laptop: &Laptop, command: &str, last: &str) {
+    laptop.0.write("/root/interrupting/ssh", INTERRUPTING_SSH);
+    let line = format!(
+        "chmod +x /root/interrupting/ssh
+        PATH=/root/interrupting:$PATH LAST='{last}' {command} >/dev/null 2>&1 || echo $?"
+    );
+    assert_eq!(laptop.0.sh(&line).ok(), "137", "{command} ran no {last}");
+}
+
+/// Returns the sizes of the running program, the installed one, and its copies.
+fn programs(server: &Server) -> Vec<u64> {
+    let pid = &server.status()["pid"];
+    let sizes = server
+        .sh(&format!("stat -Lc %s /proc/{pid}/exe /usr/local/bin/weft*"))
+        .ok();
+    sizes.lines().map(|size| size.parse().unwrap()).collect()
+}
+
+#[test]
+fn repeated_commands_complete_their_work_and_keep_the_way_back() {
+    let lab = Lab::new("interruptions");
+    let (laptop, server) = laptop_and_server(&lab);
+    let sh = |line: &str| laptop.0.sh(line);
+
+    // The first installation can write the program, but not its units.
+    server
+        .sh("mkdir -p /usr/local/lib; : >/usr/local/lib/systemd")
+        .ok();
+    sh("weft up --on h1 --esp never").fails_with(1);
+    server.sh("rm /usr/local/lib/systemd").ok();
+    sh("weft up --on h1 --esp never").ok();
+    server.sh("systemctl is-active weft").ok();
+
+    let first = programs(&server)[0];
+    let (second, third) = (first + 1, first + 2);
+    let next = laptop.next_release();
+    let upgrade = format!("weft upgrade --on h1 --json --program {next}");
+    let back = "weft upgrade --on h1 --back";
+    interrupt(&laptop, &upgrade, "weft restart");
+    assert_eq!(done(&sh(&upgrade).json()), ["upgraded"]);
+    assert_eq!(programs(&server), [second, second, first]);
+
+    // Only the next daemon has this failure.
+    sh(&format!("echo >>{next}")).ok();
+    for last in ["--version", "install --prefix", "weft restart"] {
+        server.write("/etc/weft/weft.toml", "metrics = '192.0.2.77:9100'\n");
+        interrupt(&laptop, &upgrade, last);
+        let error = sh(&upgrade).fails_with(1);
+        assert!(error.contains("metrics-refused"), "{last}: {error}");
+        assert_eq!(programs(&server), [second, second, first], "{last}");
+        server.sh("rm /etc/weft/weft.toml; weft restart").ok();
+    }
+
+    server.write("/etc/weft/weft.toml", "port = nonsense\n");
+    interrupt(&laptop, back, "install --prefix");
+    sh(back).fails_with(1);
+    server.sh("rm /etc/weft/weft.toml").ok();
+    assert_eq!(programs(&server), [second, second, first]);
+
+    interrupt(&laptop, &upgrade, "weft restart");
+    assert_eq!(programs(&server)[0], third);
+    sh(back).ok();
+    assert_eq!(programs(&server), [second; 3]);
+}
