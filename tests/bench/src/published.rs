@@ -112,7 +112,7 @@ fn by_docker_proxy() -> Pair {
             "sh",
             "-c",
             "exec \"$0\" \"$@\" 3>/dev/null",
-            "docker-proxy",
+            "bookworm-docker-proxy",
             "-proto",
             "tcp",
             "-host-ip",
