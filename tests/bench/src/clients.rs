@@ -110,8 +110,7 @@ pub(crate) fn measure(options: &Options) -> String {
             }
         }
     }
-    let table =
-        results.to_markdown() + &results.compare(&[["vip", "direct"], ["other-host", "direct"]]);
+    let table = results.to_markdown(&[["vip", "direct"], ["other-host", "direct"]]);
     drop(container);
     drop(options.end_if_interrupted((hosts, lab)));
     report::section(ABOUT, options.rounds, options.seconds, &table)

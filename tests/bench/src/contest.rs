@@ -121,7 +121,7 @@ impl Contest {
                 }
             }
         }
-        let figures = results.to_markdown() + &results.compare(self.beside);
+        let figures = results.to_markdown(self.beside);
         drop(options.end_if_interrupted(pairs));
 
         let mut about = self.about.to_owned();

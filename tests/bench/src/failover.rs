@@ -17,8 +17,8 @@ use crate::pair::thread_in;
 use crate::report;
 
 const ROWS: [&str; 5] = [
-    "a host with traffic to it sends new connections elsewhere, ms",
-    "other hosts do the same, ms",
+    "new connections fail or wait a second, for ms",
+    "a host without traffic to it drops its backend, ms",
     "open TCP connections to it are reset, ms",
     "its UDP clients get answers from another host, ms",
     "failed requests while all backends are replaced",
@@ -162,8 +162,9 @@ fn connect(to: SocketAddr, timeout: Duration) -> std::io::Result<BufReader<TcpSt
     Ok(BufReader::new(stream))
 }
 
+/// `service inspect` would wait for the silent host.
 fn service(host: &Host) -> Json {
-    host.weft(&["service", "inspect", "web", "--json"]).json()
+    host.weft(&["service", "ls", "--json"]).json()[0].take()
 }
 
 fn has_backends(host: &Host, count: usize) -> bool {

@@ -103,5 +103,5 @@ pub(crate) fn first_pings(host: &Host, from: &Container, targets: &[&Container])
         results.add(1, 0, ping(&peer.near, &peer.address));
         results.add(2, 0, ping(&plain.near, &plain.address));
     }
-    results.to_markdown()
+    results.to_markdown(&[])
 }

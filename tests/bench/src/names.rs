@@ -111,7 +111,7 @@ pub(crate) fn measure(options: &Options) -> String {
         ABOUT,
         options.rounds,
         options.seconds,
-        &results.to_markdown(),
+        &results.to_markdown(&[]),
     )
 }
 

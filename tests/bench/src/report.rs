@@ -38,29 +38,42 @@ impl Results {
         self.figures[metric][candidate].push(value);
     }
 
-    /// Returns a table with a row per metric, a column per candidate, and the ratio of weft to the
-    /// best alternative.
-    pub(crate) fn to_markdown(&self) -> String {
+    /// Returns a table with a row per metric. Its columns are the candidates, the ratio of weft to
+    /// the best alternative, and the ratios of those `pairs` that were measured.
+    pub(crate) fn to_markdown(&self, pairs: &[[&str; 2]]) -> String {
         let names: Vec<&str> = self.candidates.iter().map(|(name, _)| *name).collect();
-        let mut text = format!("| | {} |", names.join(" | "));
+        let place = |name| names.iter().position(|other| *other == name);
+        let pairs: Vec<[usize; 2]> = pairs
+            .iter()
+            .filter_map(|&[one, other]| Some([place(one)?, place(other)?]))
+            .collect();
         let has_ratio = self.peers().next().is_some() && self.ours().is_some();
-        if has_ratio {
-            text.push_str(" weft / best other |");
-        }
-        let columns = self.candidates.len() + usize::from(has_ratio);
-        let _ = writeln!(text, "\n|---|{}", "---:|".repeat(columns));
-        for (place, metric) in self.metrics.iter().enumerate() {
-            let medians = self.figures[place].iter().map(|rounds| with_spread(rounds));
-            let _ = write!(
-                text,
-                "| {} | {} |",
-                metric.title,
-                medians.collect::<Vec<_>>().join(" | ")
+
+        let mut titles: Vec<String> = names.iter().map(ToString::to_string).collect();
+        titles.extend(has_ratio.then(|| "weft / best other".to_owned()));
+        titles.extend(
+            pairs
+                .iter()
+                .map(|pair| pair.map(|place| names[place]).join(" / ")),
+        );
+        let mut text = format!(
+            "| | {} |\n|---|{}\n",
+            titles.join(" | "),
+            "---:|".repeat(titles.len())
+        );
+
+        for (metric, row) in self.metrics.iter().enumerate() {
+            let mut cells: Vec<String> = self.figures[metric]
+                .iter()
+                .map(|rounds| with_spread(rounds))
+                .collect();
+            cells.extend(has_ratio.then(|| with_range(&self.ratios(metric))));
+            cells.extend(
+                pairs
+                    .iter()
+                    .map(|pair| with_range(&self.ratios_of(metric, *pair))),
             );
-            if has_ratio {
-                let _ = write!(text, " {} |", with_range(&self.ratios(place)));
-            }
-            text.push('\n');
+            let _ = writeln!(text, "| {} | {} |", row.title, cells.join(" | "));
         }
         text
     }
@@ -93,27 +106,11 @@ impl Results {
         rounds.map(|(round, own)| *own / best(round)).collect()
     }
 
-    /// Returns a table with the ratios of these pairs of candidates, as far as they were measured.
-    pub(crate) fn compare(&self, pairs: &[[&str; 2]]) -> String {
-        let place = |name| self.candidates.iter().position(|(other, _)| *other == name);
-        let measured = |&[one, other]: &[_; 2]| {
-            Some((format!(" {one} / {other} |"), [place(one)?, place(other)?]))
-        };
-        let (titles, pairs): (String, Vec<_>) = pairs.iter().filter_map(measured).unzip();
-        if pairs.is_empty() {
-            return String::new();
-        }
-        let mut text = format!("\n| |{titles}\n|---|{}\n", "---:|".repeat(pairs.len()));
-        for (row, figures) in self.metrics.iter().zip(&self.figures) {
-            let _ = write!(text, "| {} |", row.title);
-            for [one, other] in &pairs {
-                let rounds = figures[*one].iter().zip(&figures[*other]);
-                let ratios = rounds.map(|(one, other)| *one / *other);
-                let _ = write!(text, " {} |", with_range(&ratios.collect::<Vec<_>>()));
-            }
-            text.push('\n');
-        }
-        text
+    /// Each round's ratio of two candidates.
+    fn ratios_of(&self, metric: usize, [one, other]: [usize; 2]) -> Vec<Value> {
+        let figures = &self.figures[metric];
+        let rounds = figures[one].iter().zip(&figures[other]);
+        rounds.map(|(one, other)| *one / *other).collect()
     }
 }
 
@@ -235,11 +232,11 @@ mod tests {
             }
         }
         let row = "| time | 2.00 ±50% | 4.00 ±75% | 4.00 ±50% | 0.75 (0.50–1.00) |\n";
-        assert!(results.to_markdown().ends_with(row));
+        assert!(results.to_markdown(&[]).ends_with(row));
         assert!(
             results
-                .compare(&[["a", "b"], ["a", "absent"]])
-                .ends_with("| time | 0.50 (0.25–0.75) |\n")
+                .to_markdown(&[["a", "b"], ["a", "absent"]])
+                .ends_with("| 0.75 (0.50–1.00) | 0.50 (0.25–0.75) |\n")
         );
     }
 

@@ -87,8 +87,8 @@ fn measure<R: Runtime>(options: &Options) -> String {
                 }
             }
         }
-        let tables = results.to_markdown() + &results.compare(&[["weft", "bridge-ipv6"]]);
-        let _ = writeln!(figures, "Beside {crowd}:\n\n{tables}");
+        let table = results.to_markdown(&[["weft", "bridge-ipv6"]]);
+        let _ = writeln!(figures, "Beside {crowd}:\n\n{table}");
     }
 
     figures.push_str("| weft's daemon at rest | % of a processor | resident memory, MB |\n");
