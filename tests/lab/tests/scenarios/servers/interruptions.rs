@@ -12,10 +12,12 @@ case "$*" in *$LAST*) kill -9 $PPID ;; esac
 "#;
 
 fn interrupt(laptop: &Laptop, command: &str, last: &str) {
-    laptop.0.write("/root/interrupting/ssh", INTERRUPTING_SSH);
+    laptop
+        .0
+        .write("/usr/local/interrupting/ssh", INTERRUPTING_SSH);
     let line = format!(
-        "chmod +x /root/interrupting/ssh
-        PATH=/root/interrupting:$PATH LAST='{last}' {command} >/dev/null 2>&1 || echo $?"
+        "chmod +x /usr/local/interrupting/ssh
+        PATH=/usr/local/interrupting:$PATH LAST='{last}' {command} >/dev/null 2>&1 || echo $?"
     );
     assert_eq!(laptop.0.sh(&line).ok(), "137", "{command} ran no {last}");
 }
