@@ -95,7 +95,9 @@ pub(crate) const UDP_64: Metric = Metric {
 };
 pub(crate) const UDP_AFTER: Metric = Metric {
     name: "udp-after",
-    rows: &[higher("64-byte datagrams directly after four TCP streams")],
+    rows: &[higher(
+        "64-byte datagrams directly after four TCP streams, thousand packets/s",
+    )],
     take: |pair, time| {
         tcp(pair, time, 4);
         vec![Value(udp(pair, time, 64))]
@@ -104,7 +106,7 @@ pub(crate) const UDP_AFTER: Metric = Metric {
 pub(crate) const UDP_BESIDE: Metric = Metric {
     name: "udp-beside",
     rows: &[
-        higher("64-byte datagrams beside a TCP stream"),
+        higher("64-byte datagrams beside a TCP stream, thousand packets/s"),
         higher("that stream, Mbit/s"),
     ],
     take: |pair, time| {
