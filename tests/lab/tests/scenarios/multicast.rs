@@ -199,9 +199,9 @@ fn a_flood_is_limited_named_and_harms_no_others() {
     );
     let sent = a.tool(&["to-group", "239.1.1.1:5000", "1000", "200", "100", "calm"]);
     assert!(sent.is_ok());
-    lab.wait("950 of the 1,000 calm datagrams", 30, || {
-        calm.stdout().matches("calm").count() >= 950
-    });
+    let arrived = || calm.stdout().matches("calm").count();
+    let is_unharmed = lab.becomes_true(30, || arrived() >= 950);
+    assert!(is_unharmed, "{} of 1,000 calm datagrams", arrived());
     lab.wait("the excess is named", 20, || {
         h1.weft(&["status"])
             .ok()
