@@ -28,7 +28,8 @@ pub fn is_for(config: &UpConfig) -> bool {
     is_usual(&config.run_dir, &config.state_dir) && (is_enabled() || is_down())
 }
 
-fn is_enabled() -> bool {
+/// Whether the service starts at boot.
+pub fn is_enabled() -> bool {
     if systemd::runs_here() {
         systemd::is_enabled()
     } else {

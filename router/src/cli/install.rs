@@ -254,11 +254,14 @@ pub(super) fn forget_networks() -> anyhow::Result<()> {
 
 fn remove(prefix: &Path) -> anyhow::Result<()> {
     let this_program = std::env::current_exe().unwrap_or_default();
-    if this_program.ends_with("bin/weft") && !Path::new(&installed(prefix)).exists() {
+    let is_on_host = this_program.ends_with("bin/weft") || service::is_enabled();
+    let is_in_prefix =
+        Path::new(&installed(prefix)).exists() || prefix.join(DOCUMENTATION).exists();
+    if is_on_host && !is_in_prefix {
         bail!(
-            "weft is not installed in {}; to remove {}, pass its --prefix, or remove its package",
-            prefix.display(),
-            this_program.display()
+            "weft is not installed in {}; pass the --prefix of its installation, or remove its \
+             package",
+            prefix.display()
         );
     }
     if Path::new(DEFAULT_STATE_DIR).join("identity.key").exists() {

@@ -170,9 +170,13 @@ fn a_host_with_a_strict_umask_and_its_own_prefix_upgrades_itself() {
     sh("weft config set relay false").ok();
     assert_eq!(sh("find /opt/mesh /etc/weft ! -perm -o=r").ok(), "");
 
-    let error = sh("weft reset; weft install --remove").fails_with(1);
-    assert!(error.contains("--prefix"), "{error}");
+    sh("weft reset").ok();
+    for program in ["weft", "./old"] {
+        let error = sh(&format!("{program} install --remove")).fails_with(1);
+        assert!(error.contains("--prefix"), "{error}");
+    }
     sh("weft install --remove --prefix /opt/mesh").ok();
+    sh("./old install --remove").ok();
     assert_eq!(sh("find /opt/mesh -type f").ok(), "");
 }
 
