@@ -8,13 +8,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use weft_model::command;
-use weft_model::shell::quoted;
 
 use self::baseline::Baseline;
-use self::files::{conclude, copy, digest, rename, running_program, save_running};
+use self::files::{conclude, copy, digest, exists, link, running_program, save_running};
 use super::copies::Copies;
 use super::host::{DoctorWarnings, Host, Status, install_command};
 use super::program::Program;
@@ -87,6 +86,9 @@ pub(crate) fn upgrade(args: &UpgradeArgs, variables: Variables) -> anyhow::Resul
     let mut rows = Vec::new();
     for host in &mut hosts {
         let done = replace(host, program.as_ref(), &args.accept);
+        if done.is_err() && !args.back {
+            note_way_back(&rows, args.prefix.as_deref());
+        }
         let (status, warnings, done) = done.with_context(|| match host.shell {
             Shell::Local(_) => "can't upgrade this host".to_owned(),
             Shell::Remote(_) => format!("{}: the remaining hosts were not changed", host.name),
@@ -103,6 +105,21 @@ pub(crate) fn upgrade(args: &UpgradeArgs, variables: Variables) -> anyhow::Resul
 
     show::data(args.json.json, &rows, |rows| super::table_of(rows));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Names the hosts that have the new program. `--back` would give the others an even older one.
+fn note_way_back(rows: &[Row], prefix: Option<&str>) {
+    if rows.is_empty() {
+        return;
+    }
+
+    let hosts: Vec<&str> = rows.iter().map(|row| row.host.as_str()).collect();
+    let hosts = hosts.join(",");
+    let undo = match prefix {
+        Some(prefix) => command!("weft upgrade --back --on {} --prefix {}", hosts, prefix),
+        None => command!("weft upgrade --back --on {}", hosts),
+    };
+    eprintln!("weft: note: some hosts have the new program; to undo that: {undo}");
 }
 
 /// Upgrades one host. `None` restores the previous program.
@@ -128,17 +145,16 @@ fn replace(
     let copies = Copies::of(&installed);
     if program.is_none() {
         conclude(host, &copies)?;
-        host.as_root(&format!("test -e {}", quoted(&copies.previous)), &[])
-            .context("there is no previous program")?;
+        if !exists(host, &copies.previous)? {
+            bail!("there is no previous program");
+        }
     }
 
-    let before = host.status()?.with_context(|| match program {
-        Some(_) => "weft is not running; start it with: weft up".to_owned(),
-        None => format!(
-            "weft is not running; to go back, run on that host: {} && weft up",
-            install_command(&copies.previous, host.prefix().unwrap_or_default())
-        ),
-    })?;
+    let way_back = match program {
+        None => Some(&copies.previous),
+        Some(_) => exists(host, &copies.replaced)?.then_some(&copies.replaced),
+    };
+    let before = running_daemon(host, way_back.map(String::as_str))?;
     let known = Baseline {
         findings: host.findings(),
         version: &before.version,
@@ -154,6 +170,20 @@ fn replace(
     go_forward(host, program, &copies, known, &before)
 }
 
+/// Returns the daemon's status. If there is none, the installed program can be the cause, so the
+/// error says how to start the program `way_back`.
+fn running_daemon(host: &Host<'_>, way_back: Option<&str>) -> anyhow::Result<Status> {
+    let status = host.status();
+    let Some(way_back) = way_back else {
+        return status?.context("weft is not running; start it with: weft up");
+    };
+
+    let install = install_command(way_back, host.prefix().unwrap_or_default());
+    status
+        .and_then(|status| status.context("weft is not running"))
+        .map_err(|error| anyhow!("{error:#}; to go back, run on that host: {install} && weft up"))
+}
+
 /// Installs and starts a program, or keeps the working one if that fails.
 fn go_forward(
     host: &mut Host<'_>,
@@ -166,7 +196,7 @@ fn go_forward(
     let is_installed = digest(host, &copies.installed) == wanted;
     let running = digest(host, &running_program(before));
     let replaced = digest(host, &copies.replaced);
-    let is_resumed = is_installed && replaced.is_some();
+    let is_resumed = replaced.is_some() && (is_installed || running == wanted);
     if is_installed && running == wanted && !is_resumed {
         return Ok((before.clone(), DoctorWarnings::new(), "had it already"));
     }
@@ -232,10 +262,12 @@ fn restore(
     working_pid: Option<u32>,
 ) -> anyhow::Result<()> {
     // The disk can be too full for another copy.
-    rename(host, saved, &copies.installed)?;
+    link(host, saved, &copies.installed)?;
     // The other program's units can be the cause of its failure.
     host.complete_installation();
-    start_restored(host, working_pid)
+    start_restored(host, working_pid)?;
+    // Until now, the copy tells a repeated command not to trust the running daemon.
+    host.remove(saved)
 }
 
 /// Returns once a daemon runs the restored program. The service manager keeps starting the failed

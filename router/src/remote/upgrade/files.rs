@@ -5,11 +5,19 @@ use weft_model::shell::quoted;
 use crate::remote::copies::Copies;
 use crate::remote::host::{Host, Status};
 
+const REPORT_FILE: &str = r#"if test -e "$0"; then echo file=present; fi"#;
+
 pub(super) fn running_program(daemon: &Status) -> String {
     format!("/proc/{}/exe", daemon.pid)
 }
 
-/// Returns `None` if the file is missing or unreadable.
+/// Fails if the host does not answer.
+pub(super) fn exists(host: &Host<'_>, path: &str) -> anyhow::Result<bool> {
+    let test = format!("sh -c {} {}", quoted(REPORT_FILE), quoted(path));
+    Ok(host.as_root(&test, &[])?.contains("file=present"))
+}
+
+/// Returns `None` if the file is missing or unreadable, or the host lacks `sha256sum`.
 pub(super) fn digest(host: &Host<'_>, path: &str) -> Option<String> {
     let output = host.as_root(&format!("sha256sum {}", quoted(path)), &[]);
     output.ok()?.split_whitespace().next().map(str::to_owned)
@@ -29,12 +37,16 @@ pub(super) fn save_running(
 
 /// Ends an upgrade, if one has begun: the program that it has replaced becomes the way back.
 pub(super) fn conclude(host: &Host<'_>, copies: &Copies) -> anyhow::Result<()> {
-    match digest(host, &copies.replaced) {
-        None => Ok(()),
-        // Nothing was replaced, so the way back stays the same.
-        replaced if replaced == digest(host, &copies.installed) => host.remove(&copies.replaced),
-        Some(_) => rename(host, &copies.replaced, &copies.previous),
+    if !exists(host, &copies.replaced)? {
+        return Ok(());
     }
+
+    let replaced = digest(host, &copies.replaced);
+    if replaced.is_some() && replaced == digest(host, &copies.installed) {
+        // Nothing was replaced, so the way back stays the same.
+        return host.remove(&copies.replaced);
+    }
+    rename(host, &copies.replaced, &copies.previous)
 }
 
 /// Copies a program atomically.
@@ -48,7 +60,13 @@ pub(super) fn copy(host: &Host<'_>, copies: &Copies, from: &str, to: &str) -> an
     rename(host, &copies.partial, to)
 }
 
-pub(super) fn rename(host: &Host<'_>, from: &str, to: &str) -> anyhow::Result<()> {
+/// Gives a program a second name.
+pub(super) fn link(host: &Host<'_>, from: &str, to: &str) -> anyhow::Result<()> {
+    let link = format!("ln -f {} {}", quoted(from), quoted(to));
+    host.as_root(&link, &[]).map(drop)
+}
+
+fn rename(host: &Host<'_>, from: &str, to: &str) -> anyhow::Result<()> {
     let rename = format!("mv -f {} {}", quoted(from), quoted(to));
     host.as_root(&rename, &[]).map(drop)
 }

@@ -256,7 +256,8 @@ fn is_upgraded_without_breaking_a_connection(office: &Office) {
     let stopped = office.laptop.weft(&upgrade).fails_with(1);
     assert!(
         stopped.contains("ops@h2: the remaining hosts were not changed")
-            && stopped.contains("weft.toml"),
+            && stopped.contains("weft.toml")
+            && stopped.contains("weft upgrade --back --on h1\n"),
         "{stopped}"
     );
     let retained = |server: &Server| {

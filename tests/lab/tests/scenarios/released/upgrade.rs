@@ -112,4 +112,8 @@ fn failed_change_of_version_leaves_the_working_program_and_its_unit() {
     let (_, advice) = error.split_once("on that host: ").unwrap();
     server.sh(advice).ok();
     assert_eq!(server.status()["version"], "0.6.0");
+
+    upgrade("").ok();
+    upgrade("--back").ok();
+    assert_eq!(installed(), older);
 }

@@ -57,7 +57,7 @@ fn repeated_commands_complete_their_work_and_keep_the_way_back() {
 
     // Only the next daemon has this failure.
     sh(&format!("echo >>{next}")).ok();
-    for last in ["--version", "install --prefix", "weft restart"] {
+    for last in ["--version", "install --prefix", "weft restart", "ln -f"] {
         server.write("/etc/weft/weft.toml", "metrics = '192.0.2.77:9100'\n");
         interrupt(&laptop, &upgrade, last);
         let error = sh(&upgrade).fails_with(1);
@@ -76,4 +76,16 @@ fn repeated_commands_complete_their_work_and_keep_the_way_back() {
     assert_eq!(programs(&server)[0], third);
     sh(back).ok();
     assert_eq!(programs(&server), [second; 3]);
+
+    interrupt(&laptop, &upgrade, "weft restart");
+    server.sh("systemctl stop weft").ok();
+    let error = sh(&upgrade).fails_with(1);
+    let (_, advice) = error.split_once("on that host: ").unwrap();
+    server.sh(advice).ok();
+    assert_eq!(programs(&server)[..2], [second; 2]);
+
+    // A host that can't compare programs has a way back too.
+    server.sh("ln -s /bin/false /usr/local/bin/sha256sum").ok();
+    sh(&upgrade).ok();
+    assert_eq!(programs(&server), [third, third, second]);
 }
