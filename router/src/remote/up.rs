@@ -53,16 +53,27 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
 
     let mut rows = Vec::new();
     let mut members: Vec<(usize, Status)> = Vec::new();
+    let mut newcomers = Vec::new();
     for (index, host) in hosts.iter().enumerate() {
-        if let Some(status) = restart_member(host)? {
-            note_unapplied(host, &request.flags);
-            rows.push(row(host, &status, "was up"));
-            members.push((index, status));
+        match restart_member(host) {
+            Ok(Some(status)) => {
+                note_unapplied(host, &request.flags);
+                rows.push(row(host, &status, "was up"));
+                members.push((index, status));
+            }
+            Ok(None) => newcomers.push(index),
+            Err(error) => rows.push(reported_failure(host, &error)),
         }
     }
     check_same_cluster(&hosts, &members)?;
 
     let is_new = members.is_empty() && request.token.is_none();
+    if is_new && let Some(broken) = rows.first() {
+        bail!(
+            "weft does not work on {}, which may already be in a cluster: nothing was changed",
+            broken.host
+        );
+    }
     if is_new && !missing.is_empty() {
         bail!(
             "can't reach {}, which may already be in a cluster: nothing was changed",
@@ -70,10 +81,7 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
         );
     }
 
-    for index in 0..hosts.len() {
-        if members.iter().any(|(member, _)| *member == index) {
-            continue;
-        }
+    for index in newcomers {
         let token = match (members.first(), &request.token) {
             (Some((member, _)), _) => Some(invitation(&hosts[*member])),
             (None, Some(token)) => Some(Ok(token.expose().to_owned())),
@@ -97,10 +105,7 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
             Err(error) if is_new && members.is_empty() => {
                 return Err(error.context(host.name.clone()));
             }
-            Err(error) => {
-                report(&host.name, &format!("{error:#}"));
-                rows.push(failed(&host.name, format!("{error:#}")));
-            }
+            Err(error) => rows.push(reported_failure(host, &error)),
         }
     }
 
@@ -121,13 +126,13 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
 
 /// Returns a member's status, after starting weft if necessary.
 fn restart_member(host: &Host<'_>) -> anyhow::Result<Option<Status>> {
-    let status = host.status().with_context(|| host.name.clone())?;
+    let status = host.status()?;
     if status.is_some() || host.weft.is_none() || !host.has_state() {
         return Ok(status);
     }
 
     report(&host.name, "starting weft");
-    host.weft("up", &[]).with_context(|| host.name.clone())?;
+    host.weft("up", &[])?;
     host.status()
 }
 
@@ -244,6 +249,12 @@ fn row(host: &Host<'_>, status: &Status, done: &str) -> Row {
         up: true,
         warnings: DoctorWarnings::new(),
     }
+}
+
+fn reported_failure(host: &Host<'_>, error: &anyhow::Error) -> Row {
+    let text = format!("{error:#}");
+    report(&host.name, &text);
+    failed(&host.name, text)
 }
 
 fn failed(host: &str, why: String) -> Row {

@@ -89,3 +89,30 @@ fn repeated_commands_complete_their_work_and_keep_the_way_back() {
     sh(&upgrade).ok();
     assert_eq!(programs(&server), [third, third, second]);
 }
+
+#[test]
+fn broken_member_neither_stops_a_join_nor_causes_a_second_cluster() {
+    let lab = Lab::new("broken-member");
+    let subnet = lab.subnet("a");
+    let laptop = Laptop::boot(&lab.host("laptop", &subnet));
+    let servers = ["h1", "h2", "h3"].map(|name| Server::boot(&lab.host(name, &subnet)));
+    let [healthy, broken, new] = servers.each_ref().map(|server| {
+        laptop.may_enter(server, "root");
+        server.host().v4()
+    });
+    let up = |hosts: String| laptop.weft(&["up", "--esp", "never", "--on", &hosts]);
+    up(format!("{healthy},{broken}")).ok();
+    servers[1].sh("weft down").ok();
+    servers[1].write("/etc/weft/weft.toml", "port = nonsense\n");
+
+    let error = up(format!("{broken},{new}")).fails_with(1);
+    assert!(error.contains("nothing was changed"), "{error}");
+    servers[2].sh("test ! -e /var/lib/weft").ok();
+
+    let error = up(format!("{broken},{healthy},{new}")).fails_with(1);
+    assert!(error.contains("weft.toml"), "{error}");
+    assert_eq!(
+        servers[2].status()["cluster"],
+        servers[0].status()["cluster"]
+    );
+}
