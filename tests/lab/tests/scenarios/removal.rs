@@ -142,6 +142,19 @@ fn reset_gives_a_host_s_addresses_to_the_others() {
 }
 
 #[test]
+fn both_of_two_hosts_are_replaced_without_force() {
+    let lab = Lab::new("replaced");
+    let [h1, h2] = lab.pair();
+    for (leaver, other) in [(&h2, &h1), (&h1, &h2), (&h2, &h1)] {
+        leaver.weft(&["reset"]).ok();
+        lab.wait("the other host has all addresses", 15, || {
+            nodes(other).len() == 1 && unowned(other) == 0
+        });
+        leaver.join(other);
+    }
+}
+
+#[test]
 fn addresses_taken_by_force_on_both_sides_go_to_one_of_them() {
     let lab = Lab::new("bothforce");
     let [h1, h2, h3] = lab.trio();

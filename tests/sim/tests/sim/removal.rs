@@ -23,9 +23,14 @@ struct Hosts {
 impl Hosts {
     /// A settled cluster of `count` hosts.
     fn new(seed: u64, count: usize) -> Self {
+        Self::with_spares(seed, count, 0)
+    }
+
+    /// The same, and `spares` further hosts that join when they boot.
+    fn with_spares(seed: u64, count: usize, spares: usize) -> Self {
         let invitation = Invitation::default();
         let range = AddressPlan::DEFAULT_RANGE;
-        let world = nodes::world(seed, count, range, invitation.clone(), false);
+        let world = nodes::world(seed, count + spares, range, invitation.clone(), false);
         let mut hosts = Self { world, next: 1 };
         hosts.world.act(Action::Boot(0));
         hosts.run(2);
@@ -70,6 +75,12 @@ impl Hosts {
     fn remove(&mut self, by: usize, host: usize, force: bool) -> Result<Reply, CommandError> {
         let node = format!("host-{host}");
         self.ask(by, Command::RemoveNode { node, force })
+    }
+
+    fn leave(&mut self, host: usize) {
+        let reply = self.ask(host, Command::LeaveForGood);
+        assert!(matches!(reply, Ok(Reply::Done)), "{reply:?}");
+        self.world.act(Action::Crash(host));
     }
 
     fn invitation(&mut self) -> Box<Token> {
@@ -319,9 +330,7 @@ fn leaving_returns_all_addresses() {
     for seed in 0..10 {
         for (count, leaver) in [(2, 1), (2, 0), (4, 0), (4, 3)] {
             let mut hosts = Hosts::new(seed, count);
-            let reply = hosts.ask(leaver, Command::LeaveForGood);
-            assert!(matches!(reply, Ok(Reply::Done)), "{reply:?}");
-            hosts.world.act(Action::Crash(leaver));
+            hosts.leave(leaver);
             hosts.run(15);
             for host in (0..count).filter(|host| *host != leaver) {
                 assert_eq!(
@@ -333,6 +342,49 @@ fn leaving_returns_all_addresses() {
             }
         }
     }
+}
+
+#[test]
+fn hosts_that_replace_leavers_inherit_all_addresses() {
+    for seed in 0..5 {
+        for (count, founder_dies) in [(2, false), (2, true), (4, false)] {
+            let mut hosts = Hosts::with_spares(seed, count, 2);
+            for leaver in 1..count {
+                hosts.leave(leaver);
+                hosts.run(5);
+            }
+            hosts.world.act(Action::Boot(count));
+            hosts.run(2);
+
+            if founder_dies {
+                hosts.world.act(Action::Boot(count + 1));
+                hosts.run(15);
+                hosts.world.act(Action::Crash(0));
+                hosts.run(30);
+                hosts.remove(count, 0, false).unwrap();
+            } else {
+                hosts.leave(0);
+            }
+            hosts.run(15);
+            assert_eq!(hosts.unowned(count), 0, "seed {seed}: {count} hosts");
+        }
+    }
+}
+
+/// The removed host may still run on the other side of a split.
+#[test]
+fn removed_voter_does_not_count_like_a_leaver() {
+    let mut hosts = Hosts::with_spares(0, 2, 1);
+    hosts.cut([&[0, 2], &[1]], Action::Block);
+    hosts.run(30);
+    assert!(hosts.remove(0, 1, false).is_err(), "it has no majority");
+    hosts.world.act(Action::Boot(2));
+    hosts.run(30);
+
+    let blocked = hosts.unowned(2);
+    hosts.leave(0);
+    hosts.run(15);
+    assert!(hosts.unowned(2) > blocked);
 }
 
 #[test]

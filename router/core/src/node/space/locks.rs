@@ -50,11 +50,8 @@ impl Space {
         let succession = self.succession(replica);
         let voters = succession.voters(&me);
         let locked = succession.locked(&me);
-        let live = voters
-            .iter()
-            .filter(|id| **id == me || peers.liveness(id) != Liveness::Down);
-        let lacks_majority = !voters.is_empty() && live.count() * 2 <= voters.len();
-        self.allocator.set_locked(locked, lacks_majority);
+        self.allocator
+            .set_locked(locked, lacks_majority(&voters, me, peers));
 
         let roster = replica.roster();
         let hosts = roster.members().len() + roster.revoked().len();
@@ -76,11 +73,15 @@ impl Space {
         let settled = own
             .as_ref()
             .is_none_or(|own| own.is_settled(succession.votes_on(me)));
-        if !settled {
+        // Other nodes count only written promises. They accept this set once another builds on it.
+        let needs_successor = !settled
+            && lacks_majority(&succession.voters(&me), me, peers)
+            && succession.is_settled_by_leavers(&me);
+        if !settled && !needs_successor {
             return None;
         }
 
-        let urgent = !self.wanted.is_empty();
+        let urgent = needs_successor || !self.wanted.is_empty();
         // With fewer than three voters, nobody can take over without `--force`.
         let voter_count = own.as_ref().map_or(1, |own| own.newest().voters.len());
         let can_grow = voter_count < MIN_VOTERS && peers.alive().len() >= voter_count;
@@ -115,7 +116,7 @@ impl Space {
         };
         let is_unchanged =
             before.is_some_and(|before| before.voters == set.voters && before.locked == set.locked);
-        (!is_unchanged).then_some(set)
+        (!is_unchanged || needs_successor).then_some(set)
     }
 
     /// Locks everything but the requested addresses, those that the next request would get, and the
@@ -150,6 +151,13 @@ impl Space {
         // A new set leaves half of the addresses unlocked.
         can_grant && open * 8 <= all * 5
     }
+}
+
+fn lacks_majority(voters: &[NodeId], me: NodeId, peers: &Peers) -> bool {
+    let live = voters
+        .iter()
+        .filter(|id| **id == me || peers.liveness(id) != Liveness::Down);
+    !voters.is_empty() && live.count() * 2 <= voters.len()
 }
 
 /// Chooses this node, then its present voters, then other members that are up. Absent voters

@@ -106,6 +106,35 @@ impl<'a> Succession<'a> {
         revoked.is_some_and(|revoked| revoked.by == *owner)
     }
 
+    /// Whether the owner's latest set has enough promises with those of the voters that have left.
+    /// A voter that left without noting the owner's removal never will, which is all that a promise
+    /// says. Otherwise the remaining one of two hosts could never choose other voters.
+    pub(super) fn is_settled_by_leavers(&self, owner: &NodeId) -> bool {
+        let Some(electorate) = self.electorate(owner) else {
+            return false;
+        };
+        let promise = Vote {
+            subject: *owner,
+            seen: electorate.newest().version,
+            gone: None,
+            upto: 0,
+        };
+
+        electorate.is_settled(|voter| {
+            let vote = self.catalog.vote(voter, owner);
+            let never_votes = self.left_by_itself(voter)
+                && self.has_final_log(voter)
+                && vote.is_none_or(|vote| vote.gone.is_none());
+            if never_votes { Some(promise) } else { vote }
+        })
+    }
+
+    /// Whether the node is removed, and all of its valid records have arrived.
+    fn has_final_log(&self, node: &NodeId) -> bool {
+        let revoked = self.roster.revoked().get(node);
+        revoked.is_some_and(|revoked| self.catalog.state_of(node).complete >= revoked.last_sequence)
+    }
+
     /// Whether `node` inherits the part of the removed node `subject`.
     pub(super) fn is_heir(&self, node: &NodeId, subject: &NodeId) -> bool {
         let Some(electorate) = self.electorate(subject) else {
