@@ -277,6 +277,9 @@ impl Daemon {
 
     /// Leaves the cluster permanently. The daemon must be stopped afterwards.
     pub(crate) async fn leave(&self) -> Result<(), ApiError> {
+        // Heirs need all of this node's records, and can't fetch any after its farewell. But a
+        // silent member must not keep it from leaving.
+        let _ = self.core.command(Command::Confirm).await;
         self.core.command(Command::LeaveForGood).await?;
         Ok(())
     }
