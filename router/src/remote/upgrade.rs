@@ -3,6 +3,7 @@
 
 mod baseline;
 mod files;
+mod lock;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -14,6 +15,7 @@ use weft_model::command;
 
 use self::baseline::Baseline;
 use self::files::{conclude, copy, digest, exists, link, running_program, save_running};
+use self::lock::Lock;
 use super::copies::Copies;
 use super::host::{DoctorWarnings, Host, Status, install_command};
 use super::program::Program;
@@ -26,6 +28,8 @@ use crate::show::JsonFlag;
 
 /// How long the new daemon may take to see as many nodes as the old one.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the restart of an interrupted command may still take.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// A host's status and new warnings, and what was done there.
@@ -142,6 +146,8 @@ fn replace(
             command!("weft up --on {}", host.name)
         ),
     };
+
+    let _lock = Lock::take(host)?;
     let copies = Copies::of(&installed);
     if program.is_none() {
         conclude(host, &copies)?;
@@ -173,15 +179,24 @@ fn replace(
 /// Returns the daemon's status. If there is none, the installed program can be the cause, so the
 /// error says how to start the program `way_back`.
 fn running_daemon(host: &Host<'_>, way_back: Option<&str>) -> anyhow::Result<Status> {
-    let status = host.status();
     let Some(way_back) = way_back else {
-        return status?.context("weft is not running; start it with: weft up");
+        return host
+            .status()?
+            .context("weft is not running; start it with: weft up");
     };
 
-    let install = install_command(way_back, host.prefix().unwrap_or_default());
-    status
-        .and_then(|status| status.context("weft is not running"))
-        .map_err(|error| anyhow!("{error:#}; to go back, run on that host: {install} && weft up"))
+    let status = || host.status()?.context("weft is not running");
+    let answer = status().or_else(|_| {
+        report(&host.name, "waiting for weft to start");
+        retry(RESTART_TIMEOUT, status)
+    });
+    answer.map_err(|error| {
+        // `weft up` keeps a daemon that has started meanwhile.
+        anyhow!(
+            "{error:#}; to go back, run on that host: {} && weft up && weft restart",
+            install_command(way_back, host.prefix().unwrap_or_default())
+        )
+    })
 }
 
 /// Installs and starts a program, or keeps the working one if that fails.
@@ -283,11 +298,14 @@ fn start_restored(host: &Host<'_>, working_pid: Option<u32>) -> anyhow::Result<(
         }
         host.status()?.context("weft is not running").map(drop)
     };
+    retry(TIMEOUT, attempt)
+}
 
+fn retry<T>(timeout: Duration, attempt: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let begun = Instant::now();
     loop {
         let outcome = attempt();
-        if outcome.is_ok() || begun.elapsed() > TIMEOUT {
+        if outcome.is_ok() || begun.elapsed() > timeout {
             return outcome;
         }
         std::thread::sleep(PAUSE);

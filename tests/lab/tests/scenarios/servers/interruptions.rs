@@ -116,3 +116,37 @@ fn broken_member_neither_stops_a_join_nor_causes_a_second_cluster() {
         servers[0].status()["cluster"]
     );
 }
+
+#[test]
+fn upgrade_respects_another_one_and_its_restart() {
+    let lab = Lab::new("two-upgrades");
+    let (laptop, server) = laptop_and_server(&lab);
+    let sh = |line: &str| laptop.0.sh(line);
+    sh("weft up --on h1 --esp never").ok();
+    let first = programs(&server)[0];
+    let upgrade = format!("weft upgrade --on h1 --program {}", laptop.next_release());
+
+    // This upgrade hangs, like one that has lost its connection.
+    let stopping_ssh = INTERRUPTING_SSH.replace("kill -9", ": >/run/stopped; kill -STOP");
+    laptop.0.write("/usr/local/stopping/ssh", &stopping_ssh);
+    sh(&format!(
+        "chmod +x /usr/local/stopping/ssh
+        PATH=/usr/local/stopping:$PATH LAST='install --prefix' setsid -f {upgrade} >/dev/null 2>&1"
+    ))
+    .ok();
+    lab.wait("the upgrade hangs", 60, || {
+        sh("test -e /run/stopped").is_ok()
+    });
+
+    let error = sh(&upgrade).fails_with(1);
+    assert!(error.contains("another upgrade"), "{error}");
+    let (_, advice) = error.split_once("on that host: ").unwrap();
+    server.sh(advice).ok();
+
+    server.sh("systemctl stop weft").ok();
+    sh(&format!(
+        "{upgrade} 2>&1 | {{ grep -m1 'waiting for weft'; ssh -n h1 systemctl start weft; cat; }}"
+    ))
+    .ok();
+    assert_eq!(programs(&server), [first + 1, first + 1, first]);
+}
