@@ -630,7 +630,7 @@ fn leave_cluster(client: &Client, state_dir: &Path) -> anyhow::Result<()> {
         }
         eprintln!(
             "weft: note: weft is not running, so this node remains a member of the cluster. \
-             Unless a copy of it runs elsewhere, remove it from another node: weft node rm"
+             Unless a copy of it runs elsewhere, remove it from another node: weft node rm NAME"
         );
         return Ok(());
     };

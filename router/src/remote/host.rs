@@ -329,6 +329,9 @@ fn findings_in(output: &str) -> DoctorWarnings {
 fn output_of(output: Output) -> anyhow::Result<String> {
     if !output.status.success() {
         let why = String::from_utf8_lossy(&output.stderr);
+        if why.trim().is_empty() {
+            bail!("the command failed without a message ({})", output.status);
+        }
         bail!("{}", last_words(&why).trim_start_matches("weft: "));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
