@@ -88,12 +88,8 @@ pub enum Mutation {
 
 impl Mutation {
     /// Mutations that break a promise of progress or of bounded state. Only a long run shows them.
-    pub const OF_AGEING: [Mutation; 4] = [
-        Mutation::NeverSweep,
-        Mutation::CountTheDead,
-        Mutation::NoSpare,
-        Mutation::HideWaits,
-    ];
+    pub const OF_AGEING: [Mutation; 3] =
+        [Mutation::NeverSweep, Mutation::NoSpare, Mutation::HideWaits];
 
     /// Mutations that a short run detects.
     pub const ALL: [Mutation; 26] = [

@@ -346,6 +346,25 @@ fn hosts_that_joined_during_a_pending_removal_stay() {
     }
 }
 
+/// The generated stories can't show this mistake, because their operator goes on with `--force`.
+#[test]
+fn forgotten_hosts_do_not_outnumber_live_ones() {
+    let remaining = [None, Some(Mutation::CountTheDead)].map(|mutation| {
+        mutation::select(mutation);
+        let mut cluster = Cluster::settled(8, 9).unwrap();
+        (3..9).for_each(|host| cluster.world.act(Action::Crash(host)));
+        cluster.world.run_for(12 * MINUTE);
+
+        for host in 3..9 {
+            cluster.ask(1, rm(host, false));
+        }
+        cluster.world.run_for(MINUTE);
+        view(&mut cluster, 0).members.len()
+    });
+    mutation::select(None);
+    assert_eq!(remaining, [3, 8]);
+}
+
 #[test]
 fn two_survivors_remove_a_destroyed_majority() {
     let mut cluster = Cluster::settled(8, 7).unwrap();
