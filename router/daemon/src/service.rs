@@ -17,7 +17,7 @@ use weft_host::system::whole_file;
 use crate::background;
 
 /// File in the state directory with the last flags of `weft up`.
-pub(crate) const FLAGS: &str = "flags.json";
+pub const FLAGS: &str = "flags.json";
 /// File in the state directory that marks a service that `weft down` disabled, so that `weft up`
 /// enables it again.
 pub(crate) const DOWN: &str = "down";
@@ -174,8 +174,17 @@ pub struct FlagsFile {
 
 impl FlagsFile {
     pub fn read(state_dir: &Path) -> Self {
-        let bytes = fs::read(state_dir.join(FLAGS)).unwrap_or_default();
-        serde_json::from_slice(&bytes).unwrap_or_default()
+        Self::parse(&fs::read(state_dir.join(FLAGS)).unwrap_or_default())
+    }
+
+    /// A damaged file has no flags.
+    pub fn parse(bytes: &[u8]) -> Self {
+        serde_json::from_slice(bytes).unwrap_or_default()
+    }
+
+    /// Returns the flags of the last daemon, however it was started.
+    pub fn into_last(self) -> Options {
+        self.last.unwrap_or(self.of_service)
     }
 
     /// Undoes all changes of the file since it was read.
@@ -199,8 +208,7 @@ pub fn stored_flags(state_dir: &Path) -> Options {
 
 /// Returns the flags of the last daemon, however it was started.
 pub fn last_flags(state_dir: &Path) -> Options {
-    let file = FlagsFile::read(state_dir);
-    file.last.unwrap_or(file.of_service)
+    FlagsFile::read(state_dir).into_last()
 }
 
 /// Returns the flags for the next boot, if the service starts a daemon with these directories.

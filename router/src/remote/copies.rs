@@ -9,7 +9,7 @@ pub(crate) struct Copies {
     pub(super) previous: String,
     /// The program that an upgrade replaces, until the new one has passed its checks.
     pub(super) replaced: String,
-    /// The program that `--back` replaces, until the previous one has started.
+    /// The program that `--back` replaces, until the previous one has passed its checks.
     pub(super) present: String,
     /// A copy that is being written.
     pub(super) partial: String,

@@ -6,6 +6,8 @@ use std::process::Output;
 
 use anyhow::{Context, bail};
 use serde::Deserialize;
+use weft_daemon::service::{FLAGS, FlagsFile};
+use weft_host::config::DEFAULT_STATE_DIR;
 use weft_model::control::Readiness;
 use weft_model::shell::quoted;
 
@@ -201,6 +203,17 @@ impl<'a> Host<'a> {
         if is_stopped { Ok(None) } else { Err(error) }
     }
 
+    /// Returns the arguments that start a daemon like the last one. `weft up` alone would drop its
+    /// flags.
+    pub(super) fn up_as_before(&self) -> String {
+        let file = self.as_root(&format!("cat {DEFAULT_STATE_DIR}/{FLAGS}"), &[]);
+        let flags = FlagsFile::parse(file.unwrap_or_default().as_bytes()).into_last();
+
+        let mut args = vec!["up".to_owned()];
+        args.extend(flags.flags());
+        args.join(" ")
+    }
+
     /// Returns the prefix of a program that `weft install` has installed.
     pub(super) fn prefix(&self) -> Option<&str> {
         let installed = self.weft.as_deref()?.strip_suffix("/bin/weft")?;
@@ -239,7 +252,7 @@ impl<'a> Host<'a> {
 
     /// Whether the host has been in a cluster.
     pub(super) fn has_state(&self) -> bool {
-        self.as_root("test -e /var/lib/weft/identity.key", &[])
+        self.as_root(&format!("test -e {DEFAULT_STATE_DIR}/identity.key"), &[])
             .is_ok()
     }
 

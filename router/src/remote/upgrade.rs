@@ -149,31 +149,30 @@ fn replace(
 
     let _lock = Lock::take(host)?;
     let copies = Copies::of(&installed);
-    if program.is_none() {
-        conclude(host, &copies)?;
-        if !exists(host, &copies.previous)? {
-            bail!("there is no previous program");
-        }
-    }
-
     let way_back = match program {
-        None => Some(&copies.previous),
-        Some(_) => exists(host, &copies.replaced)?.then_some(&copies.replaced),
+        _ if exists(host, &copies.replaced)? => Some(copies.replaced.as_str()),
+        None => Some(previous(host, &copies)?),
+        Some(_) => None,
     };
-    let before = running_daemon(host, way_back.map(String::as_str))?;
+    let before = running_daemon(host, way_back)?;
     let known = Baseline {
         findings: host.findings(),
         version: &before.version,
         accepted,
     };
 
-    let Some(program) = program else {
-        go_back(host, &copies, &before)?;
-        let (status, warnings) =
-            check(host, &before, &known).context("the previous program runs now")?;
-        return Ok((status, warnings, "went back"));
-    };
-    go_forward(host, program, &copies, known, &before)
+    match program {
+        Some(program) => go_forward(host, program, &copies, known, &before),
+        None => go_back(host, &copies, &known, &before),
+    }
+}
+
+/// Returns the path of the program for `--back`, or fails if there is none.
+fn previous<'a>(host: &Host<'_>, copies: &'a Copies) -> anyhow::Result<&'a str> {
+    if !exists(host, &copies.previous)? {
+        bail!("there is no previous program");
+    }
+    Ok(&copies.previous)
 }
 
 /// Returns the daemon's status. If there is none, the installed program can be the cause, so the
@@ -193,8 +192,9 @@ fn running_daemon(host: &Host<'_>, way_back: Option<&str>) -> anyhow::Result<Sta
     answer.map_err(|error| {
         // `weft up` keeps a daemon that has started meanwhile.
         anyhow!(
-            "{error:#}; to go back, run on that host: {} && weft up && weft restart",
-            install_command(way_back, host.prefix().unwrap_or_default())
+            "{error:#}; to go back, run on that host: {} && weft {} && weft restart",
+            install_command(way_back, host.prefix().unwrap_or_default()),
+            host.up_as_before()
         )
     })
 }
@@ -219,7 +219,7 @@ fn go_forward(
     program.check(&host.machine)?;
     let mut working_pid = Some(before.pid);
     if !is_resumed {
-        conclude(host, copies)?;
+        conclude(host, copies, before)?;
         save_running(host, copies, before, &copies.replaced)?;
     } else if running != replaced {
         // The new program runs without having passed its checks, so each failure can be its own.
@@ -244,19 +244,27 @@ fn go_forward(
     }
 
     let (status, warnings) = changed?;
-    conclude(host, copies)?;
+    conclude(host, copies, &status)?;
     Ok((status, warnings, "upgraded"))
 }
 
 /// Starts the previous program, or keeps the present one if that fails.
-fn go_back(host: &Host<'_>, copies: &Copies, before: &Status) -> anyhow::Result<()> {
+fn go_back(
+    host: &Host<'_>,
+    copies: &Copies,
+    known: &Baseline<'_>,
+    before: &Status,
+) -> anyhow::Result<Outcome> {
+    conclude(host, copies, before)?;
+    let previous = previous(host, copies)?;
     save_running(host, copies, before, &copies.present)?;
 
-    let started = copy(host, copies, &copies.previous, &copies.installed).and_then(|()| {
+    let changed = copy(host, copies, previous, &copies.installed).and_then(|()| {
         host.complete_installation();
-        restart(host)
+        restart(host)?;
+        check(host, before, known)
     });
-    if let Err(error) = &started {
+    if let Err(error) = &changed {
         report(
             &host.name,
             "problems with the previous program; restoring the present one",
@@ -264,8 +272,10 @@ fn go_back(host: &Host<'_>, copies: &Copies, before: &Status) -> anyhow::Result<
         restore(host, copies, &copies.present, Some(before.pid))
             .with_context(|| format!("{error:#}; can't restore the present program"))?;
     }
-    started?;
-    host.remove(&copies.present)
+
+    let (status, warnings) = changed?;
+    host.remove(&copies.present)?;
+    Ok((status, warnings, "went back"))
 }
 
 /// Undoes a change of the program, and uses up the copy `saved`. The daemon with `working_pid` runs
@@ -294,7 +304,7 @@ fn start_restored(host: &Host<'_>, working_pid: Option<u32>) -> anyhow::Result<(
             .is_none_or(|status| Some(status.pid) != working_pid)
         {
             host.weft("restart", &[])
-                .or_else(|_| host.weft("up", &[]))?;
+                .or_else(|_| host.weft(&host.up_as_before(), &[]))?;
         }
         host.status()?.context("weft is not running").map(drop)
     };

@@ -6,6 +6,7 @@ use crate::remote::copies::Copies;
 use crate::remote::host::{Host, Status};
 
 const REPORT_FILE: &str = r#"if test -e "$0"; then echo file=present; fi"#;
+const COPY: &str = r#"cp -p "$0" "$1" && sync "$1""#;
 
 pub(super) fn running_program(daemon: &Status) -> String {
     format!("/proc/{}/exe", daemon.pid)
@@ -36,22 +37,26 @@ pub(super) fn save_running(
 }
 
 /// Ends an upgrade, if one has begun: the program that it has replaced becomes the way back.
-pub(super) fn conclude(host: &Host<'_>, copies: &Copies) -> anyhow::Result<()> {
+pub(super) fn conclude(host: &Host<'_>, copies: &Copies, daemon: &Status) -> anyhow::Result<()> {
     if !exists(host, &copies.replaced)? {
         return Ok(());
     }
 
     let replaced = digest(host, &copies.replaced);
-    if replaced.is_some() && replaced == digest(host, &copies.installed) {
+    let installed = digest(host, &copies.installed);
+    // After an interrupted restoration, the failed program still runs.
+    let running = digest(host, &running_program(daemon)).or_else(|| installed.clone());
+    if replaced.is_some() && replaced == installed && replaced == running {
         // Nothing was replaced, so the way back stays the same.
         return host.remove(&copies.replaced);
     }
     rename(host, &copies.replaced, &copies.previous)
 }
 
-/// Copies a program atomically.
+/// Copies a program atomically, also if the power fails.
 pub(super) fn copy(host: &Host<'_>, copies: &Copies, from: &str, to: &str) -> anyhow::Result<()> {
-    let copy = format!("cp -p {} {}", quoted(from), quoted(&copies.partial));
+    let (source, partial) = (quoted(from), quoted(&copies.partial));
+    let copy = format!("sh -c {} {source} {partial}", quoted(COPY));
     if let Err(error) = host.as_root(&copy, &[]) {
         // Half a copy would keep a full disk full.
         let _ = host.remove(&copies.partial);

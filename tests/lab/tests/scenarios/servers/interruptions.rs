@@ -1,9 +1,11 @@
 //! Installations and upgrades that end halfway, and are repeated.
 
+use serde_json::json;
 use weft_lab::{Lab, Server};
 
 use super::operation::laptop_and_server;
 use super::{Laptop, done};
+use crate::config::setting_in;
 
 /// Runs ssh, and kills its caller after a command that matches `$LAST`.
 const INTERRUPTING_SSH: &str = r#"#!/bin/sh
@@ -29,6 +31,12 @@ fn programs(server: &Server) -> Vec<u64> {
         .sh(&format!("stat -Lc %s /proc/{pid}/exe /usr/local/bin/weft*"))
         .ok();
     sizes.lines().map(|size| size.parse().unwrap()).collect()
+}
+
+/// Asserts that the daemon still has the flag of its first start.
+fn assert_keeps_flag(server: &Server) {
+    let settings = server.sh("weft config --json").json();
+    assert_eq!(setting_in(&settings, "esp"), json!(["never", "flag"]));
 }
 
 #[test]
@@ -83,11 +91,55 @@ fn repeated_commands_complete_their_work_and_keep_the_way_back() {
     let (_, advice) = error.split_once("on that host: ").unwrap();
     server.sh(advice).ok();
     assert_eq!(programs(&server)[..2], [second; 2]);
+    assert_keeps_flag(&server);
 
     // A host that can't compare programs has a way back too.
     server.sh("ln -s /bin/false /usr/local/bin/sha256sum").ok();
     sh(&upgrade).ok();
     assert_eq!(programs(&server), [third, third, second]);
+}
+
+#[test]
+fn failed_changes_leave_the_working_program_with_its_flags() {
+    let lab = Lab::new("rollbacks");
+    let (laptop, server) = laptop_and_server(&lab);
+    let sh = |line: &str| laptop.0.sh(line);
+    sh("weft up --on h1 --esp never").ok();
+    let first = programs(&server)[0];
+    let second = first + 1;
+    let next = laptop.next_release();
+    let upgrade = format!("weft upgrade --on h1 --program {next}");
+    let back = "weft upgrade --on h1 --back";
+
+    // Only the first program starts, and systemd does not start it by itself.
+    let unit = "/etc/systemd/system/weft.service.d/lab.conf";
+    let only_first = "ExecStartPre=/usr/bin/cmp /usr/local/bin/weft /usr/local/first";
+    server.write(unit, &format!("[Service]\nRestart=no\n{only_first}\n"));
+    server
+        .sh("cp /usr/local/bin/weft /usr/local/first; systemctl daemon-reload")
+        .ok();
+    sh(&upgrade).fails_with(1);
+    assert_eq!(programs(&server), [first; 2]);
+    assert_keeps_flag(&server);
+    server
+        .sh(&format!("rm {unit}; systemctl daemon-reload"))
+        .ok();
+    sh(&upgrade).ok();
+
+    // Only the next daemon has this failure.
+    let break_next_daemon = || server.write("/etc/weft/weft.toml", "metrics = '192.0.2.77:9100'\n");
+    break_next_daemon();
+    let error = sh(back).fails_with(1);
+    assert!(error.contains("--accept metrics-refused"), "{error}");
+    assert_eq!(programs(&server), [second, second, first]);
+    server.sh("rm /etc/weft/weft.toml; weft restart").ok();
+
+    sh(&format!("echo >>{next}")).ok();
+    break_next_daemon();
+    interrupt(&laptop, &upgrade, "ln -f");
+    server.sh("rm /etc/weft/weft.toml").ok();
+    sh(back).ok();
+    assert_eq!(programs(&server), [second; 3]);
 }
 
 #[test]
