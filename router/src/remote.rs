@@ -9,6 +9,7 @@
 
 mod copies;
 mod host;
+mod invitation;
 mod program;
 mod run;
 mod shell;

@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use serde::Deserialize;
 use weft_daemon::service::{FLAGS, FlagsFile};
 use weft_host::config::DEFAULT_STATE_DIR;
-use weft_model::control::Readiness;
+use weft_model::control::{self, Readiness};
 use weft_model::shell::quoted;
 
 use super::copies::Copies;
@@ -201,6 +201,13 @@ impl<'a> Host<'a> {
             Err(_) => error.to_string().contains("not running"),
         };
         if is_stopped { Ok(None) } else { Err(error) }
+    }
+
+    /// Returns the running daemon's explanation if its cluster no longer accepts it.
+    pub(super) fn exclusion(&self) -> Option<String> {
+        let status = self.weft("status --json", &[]).ok()?;
+        let status: control::Status = serde_json::from_str(&status).ok()?;
+        status.exclusion().map(|warning| warning.text.clone())
     }
 
     /// Returns the arguments that start a daemon like the last one. `weft up` alone would drop its

@@ -4,13 +4,14 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use serde::Serialize;
 use weft_host::config::settings::{self, Key, Setting};
 use weft_host::config::{Options, Token};
 use weft_model::shell::quoted;
 
 use super::host::{DoctorWarnings, Host, Status};
+use super::invitation::Invitations;
 use super::program::Program;
 use super::ssh::Ssh;
 use super::{connect, report};
@@ -21,7 +22,7 @@ pub(crate) struct UpRequest {
     pub(crate) on: Vec<String>,
     /// Flags for all hosts.
     pub(crate) flags: Options,
-    /// Invitation to a cluster of which none of the hosts is a member.
+    /// Invitation to the cluster that all hosts shall be in.
     pub(crate) token: Option<Token>,
     /// Program to install instead of this one.
     pub(crate) program: Option<PathBuf>,
@@ -49,13 +50,18 @@ pub(crate) struct Row {
 pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
     let ssh = Ssh::new()?;
     let program = Program::read(request.program.as_deref())?;
+    let invitations = Invitations::new(request.token.as_ref())?;
     let (mut hosts, missing) = connect(&ssh, &request.on)?;
 
     let mut rows = Vec::new();
     let mut members: Vec<(usize, Status)> = Vec::new();
     let mut newcomers = Vec::new();
-    for (index, host) in hosts.iter().enumerate() {
-        match restart_member(host) {
+    for (index, host) in hosts.iter_mut().enumerate() {
+        match restart_member(host, &program) {
+            // The host's own weft decides whether it can move without a loss.
+            Ok(Some(status)) if invitations.is_for_another_cluster(&status) => {
+                newcomers.push(index);
+            }
             Ok(Some(status)) => {
                 note_unapplied(host, &request.flags);
                 rows.push(row(host, &status, "was up"));
@@ -82,21 +88,17 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
     }
 
     for index in newcomers {
-        let token = match (members.first(), &request.token) {
-            (Some((member, _)), _) => Some(invitation(&hosts[*member])),
-            (None, Some(token)) => Some(Ok(token.expose().to_owned())),
-            (None, None) => None,
-        };
+        let token = invitations.next(members.iter().map(|(member, _)| &hosts[*member]));
         let host = &mut hosts[index];
-        let done = if token.is_some() {
-            "joined"
-        } else {
-            "founded the cluster"
+        let done = match token {
+            Ok(None) => "founded the cluster",
+            _ => "joined",
         };
-        match token
-            .transpose()
-            .and_then(|token| start(host, &program, &request.flags, token))
-        {
+        match token.and_then(|token| start(host, &program, &request.flags, token)) {
+            Ok(status) if invitations.is_for_another_cluster(&status) => {
+                let error = anyhow!("is in another cluster; first run there: weft reset");
+                rows.push(reported_failure(host, &error));
+            }
             Ok(status) => {
                 rows.push(row(host, &status, done));
                 members.push((index, status));
@@ -125,15 +127,24 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
 }
 
 /// Returns a member's status, after starting weft if necessary.
-fn restart_member(host: &Host<'_>) -> anyhow::Result<Option<Status>> {
-    let status = host.status()?;
-    if status.is_some() || host.weft.is_none() || !host.has_state() {
-        return Ok(status);
+fn restart_member(host: &mut Host<'_>, program: &Program) -> anyhow::Result<Option<Status>> {
+    let mut status = host.status()?;
+    if status.is_none() && host.has_state() {
+        if host.weft.is_none() {
+            report(&host.name, "installing weft");
+            host.install(program)?;
+        }
+        report(&host.name, "starting weft");
+        host.weft("up", &[])?;
+        status = host.status()?;
     }
 
-    report(&host.name, "starting weft");
-    host.weft("up", &[])?;
-    host.status()
+    if status.is_some()
+        && let Some(exclusion) = host.exclusion()
+    {
+        bail!("{exclusion}");
+    }
+    Ok(status)
 }
 
 /// Names the flags that a member does not get, because members keep their options.
@@ -198,11 +209,6 @@ fn check_same_cluster(hosts: &[Host<'_>], members: &[(usize, Status)]) -> anyhow
         );
     }
     Ok(())
-}
-
-fn invitation(member: &Host<'_>) -> anyhow::Result<String> {
-    let token = member.weft("token --ttl 10m", &[]);
-    token.with_context(|| format!("can't create an invitation on {}", member.name))
 }
 
 fn start(

@@ -1,6 +1,7 @@
 //! Rented servers that are set up from a laptop by ssh, with real systemd and sshd.
 
 mod interruptions;
+mod joins;
 mod operation;
 
 use serde_json::Value;

@@ -143,33 +143,6 @@ fn failed_changes_leave_the_working_program_with_its_flags() {
 }
 
 #[test]
-fn broken_member_neither_stops_a_join_nor_causes_a_second_cluster() {
-    let lab = Lab::new("broken-member");
-    let subnet = lab.subnet("a");
-    let laptop = Laptop::boot(&lab.host("laptop", &subnet));
-    let servers = ["h1", "h2", "h3"].map(|name| Server::boot(&lab.host(name, &subnet)));
-    let [healthy, broken, new] = servers.each_ref().map(|server| {
-        laptop.may_enter(server, "root");
-        server.host().v4()
-    });
-    let up = |hosts: String| laptop.weft(&["up", "--esp", "never", "--on", &hosts]);
-    up(format!("{healthy},{broken}")).ok();
-    servers[1].sh("weft down").ok();
-    servers[1].write("/etc/weft/weft.toml", "port = nonsense\n");
-
-    let error = up(format!("{broken},{new}")).fails_with(1);
-    assert!(error.contains("nothing was changed"), "{error}");
-    servers[2].sh("test ! -e /var/lib/weft").ok();
-
-    let error = up(format!("{broken},{healthy},{new}")).fails_with(1);
-    assert!(error.contains("weft.toml"), "{error}");
-    assert_eq!(
-        servers[2].status()["cluster"],
-        servers[0].status()["cluster"]
-    );
-}
-
-#[test]
 fn upgrade_respects_another_one_and_its_restart() {
     let lab = Lab::new("two-upgrades");
     let (laptop, server) = laptop_and_server(&lab);
