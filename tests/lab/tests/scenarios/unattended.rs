@@ -41,6 +41,13 @@ fn ansible_sets_up_three_servers_and_then_changes_nothing() {
     }
     office.servers[2].sh("weft token").fails_with(1);
 
+    let second = play(&office, "-e weft_prefix=/opt");
+    assert!(
+        !second.is_ok() && second.stdout.contains("lacks /opt/bin/weft"),
+        "{second}"
+    );
+    office.servers[0].sh("test ! -e /opt/bin/weft").ok();
+
     only_a_working_program_is_rolled_out(&office);
     lost_administrators_create_no_second_cluster(&office);
 }
