@@ -229,7 +229,15 @@ step_packages() {
 step_static() {
     engines_of trixie && packaging/need "${compiler_packages[@]}" "${server_packages[@]}" || return
     local package
+    builds_without_dpkg || return
     package=$(packaging/deb) && WEFT_PACKAGE=$package WEFT_ENGINES=trixie scenarios static_program::
+}
+
+# Builds the static program as on a distribution that lacks dpkg.
+builds_without_dpkg() {
+    mkdir "$work/bin" && ln -s /usr/bin/* "$work/bin" && ln -sf "$(command -v cargo)" "$(command -v rustc)" "$work/bin" || return
+    rm -f "$work"/bin/dpkg* "$target/package/weft"
+    PATH=$work/bin packaging/deb && "$target/package/weft" --version
 }
 
 # Runs the scenarios with host profiles once for each trait.
