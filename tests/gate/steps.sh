@@ -259,15 +259,13 @@ step_profiles() {
 # Runs a cluster of three dozen daemons. They need the whole machine, even with an optimized build.
 step_large() {
     needs_root && packaging/need "${compiler_packages[@]}" "${host_packages[@]}" && tests/released 0.2.0 || return
-    cargo build --locked --release -p weft -p weft-lab || return
-    WEFT_BIN_DIR=$target/release scenarios large::sessions
+    shipped_scenarios large::sessions
 }
 
 # Measures the traffic of up to a hundred daemons that are short of CPU time.
 step_overload() {
     needs_root && packaging/need "${compiler_packages[@]}" "${host_packages[@]}" || return
-    cargo build --locked --release -p weft -p weft-lab || return
-    WEFT_BIN_DIR=$target/release scenarios overload:: --nocapture --test-threads 1
+    shipped_scenarios overload:: --nocapture --test-threads 1
 }
 
 step_vm() {
@@ -373,6 +371,14 @@ scenarios() {
     before=$(leftovers)
     "$program" "${@:2}" "${topics[@]}" || code=1
     nothing_left "$before" && return "$code"
+}
+
+# Like `scenarios`, but with the optimized, static programs of the package.
+shipped_scenarios() {
+    local programs=$target/shipped tool
+    tool=$(built lab-tool) && packaging/programs || return
+    install -D -t "$programs" "$tool" "$target"/package/{weft,weft-cni,weft-netavark} || return
+    WEFT_BIN_DIR=$programs scenarios "$@"
 }
 
 # Prints network namespaces and directories that nothing will remove: weft's namespaces without a daemon, and those of labs
