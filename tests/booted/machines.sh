@@ -39,6 +39,15 @@ on() {
         -o ControlMaster=auto -o ControlPersist=yes -o "ControlPath=/run/$1.ssh" "root@${ipv4[$1]}" "set -eo pipefail; $2"
 }
 
+# Prints the console of machine $1, except for the kernel's last moment before a reboot. While the emulated processors stop
+# one by one, the scheduler of a slow one can warn about those that are gone.
+console() {
+    awk -F '[][]' '
+        /^\[ *[0-9.]+\]/ && ($2 + 0 < stopped_at || $2 + 0 > stopped_at + 5) { stopped_at = 0 }
+        !stopped_at
+        /\] reboot: Restarting system/ { stopped_at = $2 + 0 }' "$work/$1.console"
+}
+
 # Runs a command for both machines at once, with the machine as its first argument.
 both() {
     "$1" h1 "${@:2}" &

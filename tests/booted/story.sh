@@ -86,7 +86,7 @@ purge_leaves_nothing() {
 }
 
 kernels_report_no_fault_or_denial() {
-    expect '' "$(grep -haE 'csum failure|WARNING:|\bBUG\b|Oops|general protection fault' "$work"/*.console)"
+    expect '' "$({ console h1 && console h2; } | grep -aE 'csum failure|WARNING:|\bBUG\b|Oops|general protection fault')"
     both save_journal
     expect '' "$(grep -ha 'apparmor="DENIED"' "$work"/*.journal)"
     # 0.6.0 passes its sockets on to nft, which SELinux denies.
