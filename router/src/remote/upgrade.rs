@@ -334,6 +334,7 @@ fn check(
     known: &Baseline<'_>,
 ) -> anyhow::Result<(Status, DoctorWarnings)> {
     let status = wait_for_nodes(host, before)?;
+    known.compare_nodes(before.nodes_alive, status.nodes_alive)?;
     let warnings = known.compare(&status.version, host.findings())?;
     for text in warnings.values() {
         report(&host.name, &format!("warning: {text}"));
@@ -341,19 +342,13 @@ fn check(
     Ok((status, warnings))
 }
 
+/// Returns the status once the daemon sees as many nodes as before, or after the timeout.
 fn wait_for_nodes(host: &Host<'_>, before: &Status) -> anyhow::Result<Status> {
     let begun = Instant::now();
     loop {
         let status = host.status()?.context("weft is no longer running")?;
-        if status.nodes_alive >= before.nodes_alive {
+        if status.nodes_alive >= before.nodes_alive || begun.elapsed() > TIMEOUT {
             return Ok(status);
-        }
-        if begun.elapsed() > TIMEOUT {
-            bail!(
-                "it sees {} nodes, {} before the upgrade",
-                status.nodes_alive,
-                before.nodes_alive
-            );
         }
         std::thread::sleep(PAUSE);
     }

@@ -75,6 +75,17 @@ impl Baseline<'_> {
         }
         Ok(found)
     }
+
+    /// Fails if the daemon sees fewer nodes than its predecessor, unless the user accepts that.
+    pub(super) fn compare_nodes(&self, before: usize, now: usize) -> anyhow::Result<()> {
+        if now < before && !self.accepted.iter().any(|code| code == "peer-down") {
+            bail!(
+                "it sees {now} nodes, {before} before the upgrade; to continue despite this, add: \
+                 --accept peer-down"
+            );
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -98,6 +109,24 @@ mod tests {
                 assert_eq!(known.compare(next, found).is_err(), fails, "{code}");
             }
         }
+    }
+
+    #[test]
+    fn missing_nodes_are_a_failure_that_the_advised_flag_accepts() {
+        let mut known = Baseline {
+            findings: DoctorWarnings::new(),
+            version: "0.7.0",
+            accepted: &[],
+        };
+        assert!(known.compare_nodes(3, 3).is_ok());
+
+        let error = known.compare_nodes(3, 2).unwrap_err().to_string();
+        let (_, code) = error.split_once("--accept ").unwrap();
+        assert!(FAILURES.contains(&code));
+
+        let accepted = [code.to_owned()];
+        known.accepted = &accepted;
+        assert!(known.compare_nodes(3, 2).is_ok());
     }
 
     #[test]
