@@ -56,8 +56,8 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
     let mut rows = Vec::new();
     let mut members: Vec<(usize, Status)> = Vec::new();
     let mut newcomers = Vec::new();
-    for (index, host) in hosts.iter_mut().enumerate() {
-        match restart_member(host, &program) {
+    for (index, host) in hosts.iter().enumerate() {
+        match restart_member(host) {
             // The host's own weft decides whether it can move without a loss.
             Ok(Some(status)) if invitations.is_for_another_cluster(&status) => {
                 newcomers.push(index);
@@ -87,10 +87,13 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
         );
     }
 
+    // A host that has lost only its program brings its cluster along, and the others join that.
+    newcomers.sort_by_cached_key(|index| !hosts[*index].has_state());
     for index in newcomers {
         let token = invitations.next(members.iter().map(|(member, _)| &hosts[*member]));
         let host = &mut hosts[index];
         let done = match token {
+            Ok(None) if host.has_state() => "was up",
             Ok(None) => "founded the cluster",
             _ => "joined",
         };
@@ -127,13 +130,9 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
 }
 
 /// Returns a member's status, after starting weft if necessary.
-fn restart_member(host: &mut Host<'_>, program: &Program) -> anyhow::Result<Option<Status>> {
+fn restart_member(host: &Host<'_>) -> anyhow::Result<Option<Status>> {
     let mut status = host.status()?;
-    if status.is_none() && host.has_state() {
-        if host.weft.is_none() {
-            report(&host.name, "installing weft");
-            host.install(program)?;
-        }
+    if status.is_none() && host.weft.is_some() && host.has_state() {
         report(&host.name, "starting weft");
         host.weft("up", &[])?;
         status = host.status()?;
@@ -236,6 +235,7 @@ fn start(
             report(&host.name, "joining the cluster");
             args.push("--join -".to_owned());
         }
+        None if host.has_state() => report(&host.name, "starting weft"),
         None => {
             report(&host.name, "creating a cluster");
             args.extend(flags.range.map(|range| quoted(&format!("--range={range}"))));

@@ -37,11 +37,17 @@ fn broken_member_neither_stops_a_join_nor_causes_a_second_cluster() {
     assert!(error.contains("nothing was changed"), "{error}");
     new.sh("test ! -e /var/lib/weft").ok();
 
-    // The other member has lost its program.
-    healthy.sh("weft down; rm /usr/local/bin/weft").ok();
-    let error = up(&laptop, "h3,h2,h1", &[]).fails_with(1);
+    let error = up(&laptop, "h2,h1,h3", &[]).fails_with(1);
     assert!(error.contains("weft.toml"), "{error}");
-    assert_eq!(new.status()["cluster"], healthy.status()["cluster"]);
+    let cluster = healthy.status()["cluster"].clone();
+    assert_eq!(new.status()["cluster"], cluster);
+
+    // The only listed member has lost its program.
+    new.sh("weft reset").ok();
+    healthy.sh("weft down; rm /usr/local/bin/weft").ok();
+    let rows = up(&laptop, "h3,h1", &[]).json();
+    assert_eq!(done(&rows), ["joined", "was up"]);
+    assert_eq!(new.status()["cluster"], cluster);
 
     broken
         .sh("rm /etc/weft/weft.toml; weft up --esp never")
