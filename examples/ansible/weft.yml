@@ -27,20 +27,6 @@
         get_checksum: false
       register: weft_key
 
-    - name: Look for a member's program
-      ansible.builtin.stat:
-        path: "{{ weft }}"
-        get_checksum: false
-      register: weft_member_program
-
-    # A second program would not replace the running daemon, and would first start at the next boot, without a check.
-    - name: Avoid a second installation
-      ansible.builtin.fail:
-        msg: >-
-          This host is in a cluster, but lacks {{ weft }}. Set weft_prefix to that of its installation. If weft is from a
-          package, upgrade the package instead.
-      when: weft_key.stat.exists and not weft_member_program.stat.exists
-
     - name: Choose the host that invites the others
       vars:
         administrators: "{{ groups.weft | reject('in', groups.weft_workers | default([])) | list }}"
@@ -75,7 +61,22 @@
         name: weft
         state: started
       when: weft_key.stat.exists
+      register: weft_service
       failed_when: false
+
+    - name: Look for the program
+      ansible.builtin.stat:
+        path: "{{ weft }}"
+        get_checksum: false
+      register: weft_present
+
+    # A second program would not replace the running daemon, and would first start at the next boot, without a check.
+    - name: Avoid a second installation
+      ansible.builtin.fail:
+        msg: >-
+          weft runs on this host, but is not installed as {{ weft }}. Set weft_prefix to that of its installation. If weft
+          is from a package, upgrade the package instead.
+      when: weft_service.state is defined and not weft_present.stat.exists
 
 - name: Install the program, on one host after the other
   hosts: weft

@@ -43,7 +43,7 @@ fn ansible_sets_up_three_servers_and_then_changes_nothing() {
 
     let second = play(&office, "-e weft_prefix=/opt");
     assert!(
-        !second.is_ok() && second.stdout.contains("lacks /opt/bin/weft"),
+        !second.is_ok() && second.stdout.contains("not installed as /opt/bin/weft"),
         "{second}"
     );
     office.servers[0].sh("test ! -e /opt/bin/weft").ok();
@@ -102,6 +102,8 @@ fn only_a_working_program_is_rolled_out(office: &Office) {
     }
 
     h1.sh(&format!("rm {unit}; systemctl daemon-reload")).ok();
+    // A member that has lost its program gets the new one too.
+    h3.sh("systemctl stop weft; rm /usr/local/bin/weft").ok();
     play(office, &format!("-e weft_program={next}")).ok();
     all_run(next);
 }
