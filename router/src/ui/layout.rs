@@ -121,11 +121,12 @@ fn options(request: &LayoutRequest) -> LayoutOptions {
     spacing.stub = 10.0;
     spacing.node_gap = 26.0;
     spacing.dummy_gap = 20.0;
-    spacing.isolated_gap = 16.0;
     spacing.isolated_max_columns = if request.down { 2 } else { 6 };
     spacing.compound_padding = 14.0;
     // Room for the name of a group.
     spacing.compound_header = 24.0;
+    // The grid of boxes without arrows leaves no extra room for these names.
+    spacing.isolated_gap = spacing.compound_header + 4.0;
     options
 }
 
@@ -162,6 +163,38 @@ mod tests {
         })
     }
 
+    fn overlap(a: &[f64; 4], b: &[f64; 4]) -> bool {
+        (0..2).all(|axis| a[axis] < b[axis] + b[axis + 2] && b[axis] < a[axis] + a[axis + 2])
+    }
+
+    #[test]
+    fn groups_without_arrows_stay_apart() {
+        let groups = (0..9).map(|_| None);
+        let members = (0..9).map(Some);
+        let boxes = groups.chain(members).chain([None; 2]);
+        let boxes = boxes.map(|group| WantedBox {
+            size: [136, 52],
+            group,
+        });
+        let mut request = LayoutRequest {
+            down: false,
+            boxes: boxes.collect(),
+            arrows: vec![WantedArrow {
+                from: 18,
+                to: 19,
+                label: [72, 34],
+            }],
+        };
+
+        for down in [false, true] {
+            request.down = down;
+            let drawn = layout(&request).unwrap().boxes;
+            for (index, a) in drawn[..9].iter().enumerate() {
+                assert!(!drawn[..index].iter().any(|b| overlap(a, b)), "{drawn:?}");
+            }
+        }
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
@@ -179,8 +212,7 @@ mod tests {
                     prop_assert!(is_inside(0) && is_inside(1), "{:?} {:?}", a, b);
                 }
                 for (_, b) in placed[..index].iter().filter(|(other, _)| other.group == one.group) {
-                    let overlaps = |axis: usize| a[axis] < b[axis] + b[axis + 2] && b[axis] < a[axis] + a[axis + 2];
-                    prop_assert!(!(overlaps(0) && overlaps(1)), "{:?} {:?}", a, b);
+                    prop_assert!(!overlap(a, b), "{:?} {:?}", a, b);
                 }
             }
         }
