@@ -495,8 +495,10 @@ impl Entry {
                 let present = own.max_by_key(order);
                 let rank = present.map_or(used.rank, |one| one.copy.rank);
                 let requested = latest.filter(|one| one.copy.rank > rank.max(self.withstood));
-                let is_given_up =
-                    |one: &HostCopy| !one.copy.is_primary() && one.copy.group == used.group;
+                // Other spares of the group were retired while clients had this copy.
+                let is_given_up = |one: &HostCopy| {
+                    one.host == used.host && !one.copy.is_primary() && one.copy.group == used.group
+                };
                 let is_successor_due = copies.all.iter().any(is_given_up)
                     && latest.is_none_or(|one| one.copy.rank <= used.rank)
                     && now - since < SUCCESSOR_TIMEOUT;

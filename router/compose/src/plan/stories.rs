@@ -120,6 +120,16 @@ struct Story {
 }
 
 impl Story {
+    fn new(file: File) -> Self {
+        let mut world = World::new();
+        world.mount = file.mount;
+        Self {
+            world,
+            judge: Judge::default(),
+            file,
+        }
+    }
+
     fn settle(&mut self) {
         self.world
             .settle_with(|world, host| self.judge.check_data(world, host));
@@ -429,8 +439,7 @@ fn run_stories(count: u32) {
 
     let with_replicas = Cell::new(0);
     proptest!(config, |(steps in steps, file in files())| {
-        let mut story = Story { world: World::new(), judge: Judge::default(), file };
-        story.world.mount = file.mount;
+        let mut story = Story::new(file);
         let has_outage = steps.iter().any(|(_, act, _)| OUTAGES.contains(act));
         for (host, act, order) in steps {
             story.world.order = order;
@@ -445,6 +454,27 @@ fn run_stories(count: u32) {
         with_replicas.get() > count / 10,
         "few stories had replicas with data: {with_replicas:?}"
     );
+}
+
+#[test]
+fn copy_that_was_retired_long_ago_delays_no_new_home() {
+    let mut story = Story::new(File {
+        subject: SUBJECTS[0],
+        mount: Mount::Volume,
+        is_global: false,
+        is_dependency: false,
+    });
+    for (host, act) in [
+        (2, Act::Up(Names::None, Outcome::Started)),
+        (3, Act::Up(Names::Subject, Outcome::Started)),
+        (3, Act::Retire),
+        (0, Act::Up(Names::None, Outcome::Started)),
+        (2, Act::DownWithVolumes),
+        (1, Act::Up(Names::None, Outcome::Started)),
+    ] {
+        story.act(host, act);
+    }
+    assert!((0..HOSTS).all(|host| story.world.servers_of(host) == [1].into()));
 }
 
 #[test]
