@@ -242,7 +242,12 @@ impl Entry {
         // Another host's file tells it before that host's new containers bring data.
         let mut others = context.copies.other_primaries();
         let is_global = context.global.is_some() || others.any(|one| one.traits.is_global);
+        // As a home, a named copy would take the rank of its claim before it has started.
+        let awaits_start = self
+            .claimed()
+            .is_some_and(|claimed| claimed.role == CopyRole::Requested);
         if is_global
+            && !awaits_start
             && self.used.is_none()
             && let Some(own) = &mut self.copy
             && !own.is_primary()

@@ -478,6 +478,26 @@ fn copy_that_was_retired_long_ago_delays_no_new_home() {
 }
 
 #[test]
+fn global_copy_that_never_ran_replaces_nothing() {
+    let mut story = Story::new(File {
+        subject: SUBJECTS[0],
+        mount: Mount::None,
+        is_global: true,
+        is_dependency: false,
+    });
+    for (host, act) in [
+        (1, Act::Up(Names::Subject, Outcome::Started)),
+        (1, Act::Stop),
+        (2, Act::Up(Names::Subject, Outcome::Created)),
+        (0, Act::AddMount(Mount::OfImage)),
+        (0, Act::Race),
+    ] {
+        story.act(host, act);
+    }
+    assert!((0..HOSTS).all(|host| story.world.servers_of(host) == [1].into()));
+}
+
+#[test]
 fn clients_keep_their_data_in_300_stories() {
     run_stories(300);
 }
