@@ -62,7 +62,7 @@ pub(super) struct Host<'a> {
 /// Texts of `weft doctor`'s findings by their codes.
 pub(super) type DoctorWarnings = BTreeMap<String, String>;
 
-/// The fields of `weft status --json` that are used here. All versions have them.
+/// The parts of `weft status --json` that are used here.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct Status {
     pub(super) name: String,
@@ -72,6 +72,23 @@ pub(super) struct Status {
     pub(super) pid: u32,
     #[serde(default)]
     pub(super) version: String,
+    /// The daemon's explanation if its cluster no longer accepts it.
+    #[serde(skip)]
+    pub(super) exclusion: Option<String>,
+}
+
+impl Status {
+    /// Accepts the output of every version.
+    fn parse(json: &str) -> anyhow::Result<Self> {
+        // A version whose whole status is unreadable here must still be able to upgrade.
+        let whole = serde_json::from_str::<control::Status>(json).ok();
+        let exclusion = whole.as_ref().and_then(control::Status::exclusion);
+
+        Ok(Self {
+            exclusion: exclusion.map(|warning| warning.text.clone()),
+            ..serde_json::from_str(json)?
+        })
+    }
 }
 
 impl<'a> Host<'a> {
@@ -190,7 +207,7 @@ impl<'a> Host<'a> {
             return Ok(None);
         }
         let error = match self.weft("status --json", &[]) {
-            Ok(text) => return Ok(Some(serde_json::from_str(&text)?)),
+            Ok(text) => return Status::parse(&text).map(Some),
             Err(error) => error,
         };
 
@@ -201,13 +218,6 @@ impl<'a> Host<'a> {
             Err(_) => error.to_string().contains("not running"),
         };
         if is_stopped { Ok(None) } else { Err(error) }
-    }
-
-    /// Returns the running daemon's explanation if its cluster no longer accepts it.
-    pub(super) fn exclusion(&self) -> Option<String> {
-        let status = self.weft("status --json", &[]).ok()?;
-        let status: control::Status = serde_json::from_str(&status).ok()?;
-        status.exclusion().map(|warning| warning.text.clone())
     }
 
     /// Returns the arguments that start a daemon like the last one. `weft up` alone would drop its

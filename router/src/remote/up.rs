@@ -47,6 +47,34 @@ pub(crate) struct Row {
     pub(crate) warnings: DoctorWarnings,
 }
 
+/// How a host gets its running daemon in the cluster.
+enum Entry {
+    /// With this invitation.
+    Join(String),
+    /// The host has lost only its program, and there is no other member.
+    Resume,
+    Found,
+}
+
+impl Entry {
+    fn new(invitation: Option<String>, has_state: bool) -> Self {
+        match invitation {
+            Some(invitation) => Self::Join(invitation),
+            None if has_state => Self::Resume,
+            None => Self::Found,
+        }
+    }
+
+    /// Returns the text for [`Row::done`].
+    fn done(&self) -> &'static str {
+        match self {
+            Self::Join(_) => "joined",
+            Self::Resume => "was up",
+            Self::Found => "founded the cluster",
+        }
+    }
+}
+
 pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
     let ssh = Ssh::new()?;
     let program = Program::read(request.program.as_deref())?;
@@ -60,14 +88,14 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
         match restart_member(host) {
             // The host's own weft decides whether it can move without a loss.
             Ok(Some(status)) if invitations.is_for_another_cluster(&status) => {
-                newcomers.push(index);
+                newcomers.push((index, true));
             }
             Ok(Some(status)) => {
                 note_unapplied(host, &request.flags);
                 rows.push(row(host, &status, "was up"));
                 members.push((index, status));
             }
-            Ok(None) => newcomers.push(index),
+            Ok(None) => newcomers.push((index, host.has_state())),
             Err(error) => rows.push(reported_failure(host, &error)),
         }
     }
@@ -88,21 +116,21 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
     }
 
     // A host that has lost only its program brings its cluster along, and the others join that.
-    newcomers.sort_by_cached_key(|index| !hosts[*index].has_state());
-    for index in newcomers {
-        let token = invitations.next(members.iter().map(|(member, _)| &hosts[*member]));
+    newcomers.sort_by_key(|(_, has_state)| !has_state);
+    for (index, has_state) in newcomers {
+        let invitation = invitations.next(members.iter().map(|(member, _)| &hosts[*member]));
         let host = &mut hosts[index];
-        let done = match token {
-            Ok(None) if host.has_state() => "was up",
-            Ok(None) => "founded the cluster",
-            _ => "joined",
-        };
-        match token.and_then(|token| start(host, &program, &request.flags, token)) {
-            Ok(status) if invitations.is_for_another_cluster(&status) => {
+        let started = invitation.and_then(|invitation| {
+            let entry = Entry::new(invitation, has_state);
+            Ok((start(host, &program, &request.flags, &entry)?, entry.done()))
+        });
+
+        match started {
+            Ok((status, _)) if invitations.is_for_another_cluster(&status) => {
                 let error = anyhow!("is in another cluster; first run there: weft reset");
                 rows.push(reported_failure(host, &error));
             }
-            Ok(status) => {
+            Ok((status, done)) => {
                 rows.push(row(host, &status, done));
                 members.push((index, status));
             }
@@ -138,9 +166,7 @@ fn restart_member(host: &Host<'_>) -> anyhow::Result<Option<Status>> {
         status = host.status()?;
     }
 
-    if status.is_some()
-        && let Some(exclusion) = host.exclusion()
-    {
+    if let Some(exclusion) = status.as_ref().and_then(|status| status.exclusion.as_ref()) {
         bail!("{exclusion}");
     }
     Ok(status)
@@ -214,7 +240,7 @@ fn start(
     host: &mut Host<'_>,
     program: &Program,
     flags: &Options,
-    token: Option<String>,
+    entry: &Entry,
 ) -> anyhow::Result<Status> {
     if host.weft.is_none() {
         report(&host.name, "installing weft");
@@ -230,19 +256,21 @@ fn start(
     let mut args = vec!["up".to_owned()];
     args.extend(flags.flags());
     args.extend(flags.name.as_ref().map(|name| format!("--name {name}")));
-    match &token {
-        Some(_) => {
+    let mut input = "";
+    match entry {
+        Entry::Join(invitation) => {
             report(&host.name, "joining the cluster");
             args.push("--join -".to_owned());
+            input = invitation;
         }
-        None if host.has_state() => report(&host.name, "starting weft"),
-        None => {
+        Entry::Resume => report(&host.name, "starting weft"),
+        Entry::Found => {
             report(&host.name, "creating a cluster");
             args.extend(flags.range.map(|range| quoted(&format!("--range={range}"))));
         }
     }
 
-    host.weft(&args.join(" "), token.unwrap_or_default().as_bytes())?;
+    host.weft(&args.join(" "), input.as_bytes())?;
     host.status()?.context("weft is no longer running")
 }
 
