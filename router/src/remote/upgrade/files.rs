@@ -43,10 +43,10 @@ pub(super) fn conclude(host: &Host<'_>, copies: &Copies, daemon: &Status) -> any
     }
 
     let replaced = digest(host, &copies.replaced);
-    let installed = digest(host, &copies.installed);
+    let is_installed = replaced.is_some() && replaced == digest(host, &copies.installed);
     // After an interrupted restoration, the failed program still runs.
-    let running = digest(host, &running_program(daemon)).or_else(|| installed.clone());
-    if replaced.is_some() && replaced == installed && replaced == running {
+    let running = || digest(host, &running_program(daemon));
+    if is_installed && running().is_none_or(|running| Some(running) == replaced) {
         // Nothing was replaced, so the way back stays the same.
         return host.remove(&copies.replaced);
     }
