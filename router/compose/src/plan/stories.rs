@@ -456,45 +456,52 @@ fn run_stories(count: u32) {
     );
 }
 
+/// Plays these acts, after which the clients of all hosts must reach the copy on `home`.
+fn assert_all_use(home: usize, file: File, acts: &[(usize, Act)]) {
+    let mut story = Story::new(file);
+    for &(host, act) in acts {
+        story.act(host, act);
+    }
+    for host in 0..HOSTS {
+        assert_eq!(story.world.servers_of(host), [home].into(), "host {host}");
+    }
+}
+
 #[test]
 fn copy_that_was_retired_long_ago_delays_no_new_home() {
-    let mut story = Story::new(File {
+    let file = File {
         subject: SUBJECTS[0],
         mount: Mount::Volume,
         is_global: false,
         is_dependency: false,
-    });
-    for (host, act) in [
+    };
+    let acts = [
         (2, Act::Up(Names::None, Outcome::Started)),
         (3, Act::Up(Names::Subject, Outcome::Started)),
         (3, Act::Retire),
         (0, Act::Up(Names::None, Outcome::Started)),
         (2, Act::DownWithVolumes),
         (1, Act::Up(Names::None, Outcome::Started)),
-    ] {
-        story.act(host, act);
-    }
-    assert!((0..HOSTS).all(|host| story.world.servers_of(host) == [1].into()));
+    ];
+    assert_all_use(1, file, &acts);
 }
 
 #[test]
 fn global_copy_that_never_ran_replaces_nothing() {
-    let mut story = Story::new(File {
+    let file = File {
         subject: SUBJECTS[0],
         mount: Mount::None,
         is_global: true,
         is_dependency: false,
-    });
-    for (host, act) in [
+    };
+    let acts = [
         (1, Act::Up(Names::Subject, Outcome::Started)),
         (1, Act::Stop),
         (2, Act::Up(Names::Subject, Outcome::Created)),
         (0, Act::AddMount(Mount::OfImage)),
         (0, Act::Race),
-    ] {
-        story.act(host, act);
-    }
-    assert!((0..HOSTS).all(|host| story.world.servers_of(host) == [1].into()));
+    ];
+    assert_all_use(1, file, &acts);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use serde_json::json;
 use weft_lab::{Lab, Server};
 
-use super::operation::laptop_and_server;
+use super::operation::{break_next_daemon, laptop_and_server};
 use super::{Laptop, done};
 use crate::config::setting_in;
 
@@ -63,10 +63,9 @@ fn repeated_commands_complete_their_work_and_keep_the_way_back() {
     assert_eq!(done(&sh(&upgrade).json()), ["upgraded"]);
     assert_eq!(programs(&server), [second, second, first]);
 
-    // Only the next daemon has this failure.
     sh(&format!("echo >>{next}")).ok();
     for last in ["--version", "install --prefix", "weft restart", "ln -f"] {
-        server.write("/etc/weft/weft.toml", "metrics = '192.0.2.77:9100'\n");
+        break_next_daemon(&server);
         interrupt(&laptop, &upgrade, last);
         let error = sh(&upgrade).fails_with(1);
         assert!(error.contains("metrics-refused"), "{last}: {error}");
@@ -126,16 +125,14 @@ fn failed_changes_leave_the_working_program_with_its_flags() {
         .ok();
     sh(&upgrade).ok();
 
-    // Only the next daemon has this failure.
-    let break_next_daemon = || server.write("/etc/weft/weft.toml", "metrics = '192.0.2.77:9100'\n");
-    break_next_daemon();
+    break_next_daemon(&server);
     let error = sh(back).fails_with(1);
     assert!(error.contains("--accept metrics-refused"), "{error}");
     assert_eq!(programs(&server), [second, second, first]);
     server.sh("rm /etc/weft/weft.toml; weft restart").ok();
 
     sh(&format!("echo >>{next}")).ok();
-    break_next_daemon();
+    break_next_daemon(&server);
     interrupt(&laptop, &upgrade, "ln -f");
     server.sh("rm /etc/weft/weft.toml").ok();
     sh(back).ok();

@@ -6,6 +6,11 @@ use weft_lab::{Host, Lab, Server};
 use super::{Laptop, TRACES, done};
 use crate::config::{advice, setting_in};
 
+/// Causes the failure `metrics-refused`, which the running daemon does not have.
+pub(super) fn break_next_daemon(server: &Server) {
+    server.write("/etc/weft/weft.toml", "metrics = '192.0.2.77:9100'\n");
+}
+
 /// A laptop that reaches one server by every name, as root and as `ops`.
 pub(super) fn laptop_and_server(lab: &Lab) -> (Laptop, Server) {
     let subnet = lab.subnet("a");
@@ -344,14 +349,13 @@ fn only_a_new_failure_of_weft_undoes_an_upgrade() {
         server.sh("rm /etc/weft/weft.toml; weft restart").ok();
     }
 
-    let break_next_daemon = || server.write("/etc/weft/weft.toml", "metrics = '192.0.2.77:9100'\n");
-    break_next_daemon();
+    break_next_daemon(&server);
     let error = upgrade(&next).fails_with(1);
     assert!(error.contains("--accept metrics-refused"), "{error}");
     assert_eq!(installed(), original);
 
     server.sh("rm /etc/weft/weft.toml; weft restart").ok();
-    break_next_daemon();
+    break_next_daemon(&server);
     upgrade(&format!("{next} --accept metrics-refused")).ok();
     assert_ne!(installed(), original);
 
