@@ -4,6 +4,7 @@
 mod baseline;
 mod files;
 mod lock;
+mod progress;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -14,8 +15,9 @@ use clap::Args;
 use weft_model::command;
 
 use self::baseline::Baseline;
-use self::files::{conclude, copy, digest, exists, link, running_program, save_running};
+use self::files::{conclude, copy, digest, exists, link, save_running};
 use self::lock::Lock;
+use self::progress::Progress;
 use super::copies::Copies;
 use super::host::{DoctorWarnings, Host, Status, install_command};
 use super::program::Program;
@@ -151,6 +153,7 @@ fn replace(
     let copies = Copies::of(&installed);
     let way_back = match program {
         _ if exists(host, &copies.replaced)? => Some(copies.replaced.as_str()),
+        None if exists(host, &copies.present)? => Some(copies.present.as_str()),
         None => Some(previous(host, &copies)?),
         Some(_) => None,
     };
@@ -163,7 +166,7 @@ fn replace(
 
     match program {
         Some(program) => go_forward(host, program, &copies, known, &before),
-        None => go_back(host, &copies, &known, &before),
+        None => go_back(host, &copies, known, &before),
     }
 }
 
@@ -207,26 +210,18 @@ fn go_forward(
     mut known: Baseline<'_>,
     before: &Status,
 ) -> anyhow::Result<Outcome> {
-    let wanted = Some(program.digest());
-    let is_installed = digest(host, &copies.installed) == wanted;
-    let running = digest(host, &running_program(before));
-    let replaced = digest(host, &copies.replaced);
-    let is_resumed = replaced.is_some() && (is_installed || running == wanted);
-    if is_installed && running == wanted && !is_resumed {
+    let progress = Progress::find(host, copies, before, &program.digest(), &copies.replaced);
+    if progress == Progress::Done {
         return Ok((before.clone(), DoctorWarnings::new(), "had it already"));
     }
 
     program.check(&host.machine)?;
-    let mut working_pid = Some(before.pid);
-    if !is_resumed {
+    if progress == Progress::NotBegun {
         conclude(host, copies, before)?;
-        save_running(host, copies, before, &copies.replaced)?;
-    } else if running != replaced {
-        // The new program runs without having passed its checks, so each failure can be its own.
-        report(&host.name, "completing an interrupted upgrade");
-        known.findings.clear();
-        working_pid = None;
+        // This upgrade takes the place of an interrupted `--back`.
+        host.remove(&copies.present)?;
     }
+    let working_pid = begin(host, copies, &copies.replaced, progress, &mut known, before)?;
 
     report(&host.name, "copying the program");
     let changed = host
@@ -252,30 +247,56 @@ fn go_forward(
 fn go_back(
     host: &Host<'_>,
     copies: &Copies,
-    known: &Baseline<'_>,
+    mut known: Baseline<'_>,
     before: &Status,
 ) -> anyhow::Result<Outcome> {
     conclude(host, copies, before)?;
     let previous = previous(host, copies)?;
-    save_running(host, copies, before, &copies.present)?;
+    let progress = digest(host, previous).map_or(Progress::NotBegun, |wanted| {
+        Progress::find(host, copies, before, &wanted, &copies.present)
+    });
+    let working_pid = begin(host, copies, &copies.present, progress, &mut known, before)?;
 
     let changed = copy(host, copies, previous, &copies.installed).and_then(|()| {
         host.complete_installation();
         restart(host)?;
-        check(host, before, known)
+        check(host, before, &known)
     });
     if let Err(error) = &changed {
         report(
             &host.name,
             "problems with the previous program; restoring the present one",
         );
-        restore(host, copies, &copies.present, Some(before.pid))
+        restore(host, copies, &copies.present, working_pid)
             .with_context(|| format!("{error:#}; can't restore the present program"))?;
     }
 
     let (status, warnings) = changed?;
     host.remove(&copies.present)?;
     Ok((status, warnings, "went back"))
+}
+
+/// Makes sure that the file `saved` has the working program. Returns the daemon's process if it
+/// runs that program.
+fn begin(
+    host: &Host<'_>,
+    copies: &Copies,
+    saved: &str,
+    progress: Progress,
+    known: &mut Baseline<'_>,
+    daemon: &Status,
+) -> anyhow::Result<Option<u32>> {
+    match progress {
+        Progress::NotBegun | Progress::Done => save_running(host, copies, daemon, saved)?,
+        Progress::Saved => {}
+        Progress::Unchecked => {
+            report(&host.name, "completing an interrupted upgrade");
+            // Each failure can be that program's own.
+            known.findings.clear();
+            return Ok(None);
+        }
+    }
+    Ok(Some(daemon.pid))
 }
 
 /// Undoes a change of the program, and uses up the copy `saved`. The daemon with `working_pid` runs

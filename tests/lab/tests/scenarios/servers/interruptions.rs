@@ -131,6 +131,15 @@ fn failed_changes_leave_the_working_program_with_its_flags() {
     assert_eq!(programs(&server), [second, second, first]);
     server.sh("rm /etc/weft/weft.toml; weft restart").ok();
 
+    for last in ["weft restart", "ln -f"] {
+        break_next_daemon(&server);
+        interrupt(&laptop, back, last);
+        let error = sh(back).fails_with(1);
+        assert!(error.contains("metrics-refused"), "{last}: {error}");
+        assert_eq!(programs(&server), [second, second, first], "{last}");
+        server.sh("rm /etc/weft/weft.toml; weft restart").ok();
+    }
+
     sh(&format!("echo >>{next}")).ok();
     break_next_daemon(&server);
     interrupt(&laptop, &upgrade, "ln -f");
