@@ -159,13 +159,19 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
 
 /// Returns a member's status, after starting weft if necessary.
 fn restart_member(host: &Host<'_>) -> anyhow::Result<Option<Status>> {
-    let mut status = host.status()?;
-    if status.is_none() && host.weft.is_some() && host.has_state() {
-        report(&host.name, "starting weft");
-        host.weft("up", &[])?;
-        status = host.status()?;
+    let status = member_status(host)?;
+    if status.is_some() || host.weft.is_none() || !host.has_state() {
+        return Ok(status);
     }
 
+    report(&host.name, "starting weft");
+    host.weft("up", &[])?;
+    member_status(host)
+}
+
+/// Returns `None` if weft is not running, and fails if the cluster no longer accepts the host.
+fn member_status(host: &Host<'_>) -> anyhow::Result<Option<Status>> {
+    let status = host.status()?;
     if let Some(exclusion) = status.as_ref().and_then(|status| status.exclusion.as_ref()) {
         bail!("{exclusion}");
     }
@@ -271,7 +277,7 @@ fn start(
     }
 
     host.weft(&args.join(" "), input.as_bytes())?;
-    host.status()?.context("weft is no longer running")
+    member_status(host)?.context("weft is no longer running")
 }
 
 fn row(host: &Host<'_>, status: &Status, done: &str) -> Row {

@@ -63,6 +63,10 @@ fn broken_member_neither_stops_a_join_nor_causes_a_second_cluster() {
         error.contains("h2: ") && error.contains("removed"),
         "{error}"
     );
+
+    broken.sh("weft down; rm /usr/local/bin/weft").ok();
+    let error = up(&laptop, "h2", &[]).fails_with(1);
+    assert!(error.lines().last().unwrap().contains("removed"), "{error}");
 }
 
 #[test]
