@@ -326,7 +326,7 @@ impl Story {
             self.judge.wanted.remove(&at);
         }
         if let Some(data) = host.data.take_if(|_| !keeps_data) {
-            self.judge.on_deletion(at, data);
+            self.judge.on_deletion(&self.world, at, data);
         }
 
         self.world.down(at);

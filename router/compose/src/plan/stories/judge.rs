@@ -97,6 +97,9 @@ impl Judge {
             Intent::Addition
         } else if others.any(may_be_home) || may_be_home(host) {
             Intent::Unknown
+        } else if self.wanted.is_empty() {
+            // The first copy replaces none, so later global ones don't end its request.
+            Intent::Addition
         } else {
             Intent::Move
         };
@@ -185,10 +188,20 @@ impl Judge {
         }
     }
 
-    /// Clients begin again if a user deletes their data, or the copy that was to replace it.
-    pub(super) fn on_deletion(&mut self, host: usize, data: u32) {
+    /// Clients begin again if a user deletes their data, the copy that was to replace it, or its
+    /// only remaining replica.
+    pub(super) fn on_deletion(&mut self, world: &World, host: usize, data: u32) {
+        let remaining = self
+            .wanted
+            .iter()
+            .filter(|at| !world.hosts[**at].is_removed);
+        let is_last_replica = remaining.eq([&host]);
+        let removed = world.hosts.iter().filter(|other| other.is_removed);
+        let lost: BTreeSet<u32> = removed.filter_map(|other| other.data).collect();
+
         for last in &mut self.last {
-            if last.contains(&data) || self.named.contains(&host) {
+            let is_gone = last.contains(&data) || (is_last_replica && last.is_subset(&lost));
+            if is_gone || self.named.contains(&host) {
                 last.clear();
             }
         }
