@@ -378,7 +378,7 @@ impl Story {
                 self.carry_out(at, subject, Outcome::Started, false);
             }
             Act::Race if is_next_on => {
-                self.judge.on_race();
+                self.judge.on_race(&self.world, [at, next]);
                 self.up(&[at, next], Names::None, Outcome::Started);
             }
             Act::Up(names, outcome) => self.up(&[at], names, outcome),

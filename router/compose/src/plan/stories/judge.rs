@@ -78,9 +78,17 @@ impl Judge {
         self.is_divided |= (0..HOSTS).any(|other| !world.reaches(host, other));
     }
 
-    /// Notes commands at the same moment, which can start both the old and the new copy of a move.
-    pub(super) fn on_race(&mut self) {
-        self.is_divided |= self.pending.contains(&Some(Intent::Move));
+    /// Notes commands at the same moment. They can start both the old and the new copy of a move,
+    /// or give the first data both to a home without containers and to its replica.
+    pub(super) fn on_race(&mut self, world: &World, hosts: [usize; 2]) {
+        let [one, other] = hosts.map(|at| &world.hosts[at]);
+        let [has_one, has_other] = [one, other].map(|h| h.containers.contains_key(world.subject));
+        let is_first_data =
+            world.mount != Mount::None && one.data.is_none() && other.data.is_none();
+        let is_one_down = one.had_containers && other.had_containers && has_one != has_other;
+
+        self.is_divided |=
+            self.pending.contains(&Some(Intent::Move)) || (is_first_data && is_one_down);
     }
 
     /// Notes a command that names the subject, before it runs.
