@@ -22,6 +22,8 @@ pub(super) struct Match {
     pub(super) clients: Ranges,
     /// Whether the rule has a condition on an unknown property.
     pub(super) is_uncertain: bool,
+    /// Whether weft can't read one of the rule's conditions, even for a packet that it knows.
+    pub(super) is_opaque: bool,
     /// Whether the rule exempts the members of an unreadable list.
     pub(super) has_exemptions: bool,
     /// Whether the rule has an unknown condition that most packets meet.
@@ -122,12 +124,18 @@ impl Match {
             verdicts: Vec::new(),
             clients: Ranges::all(),
             is_uncertain: false,
+            is_opaque: false,
             has_exemptions: false,
             is_assumed: false,
             is_specific: false,
             ports: Vec::new(),
             destinations: Vec::new(),
         }
+    }
+
+    fn add_opaque_condition(&mut self) {
+        self.is_uncertain = true;
+        self.is_opaque = true;
     }
 
     /// Adds the condition that a register has one of these values. Returns `None` if no packet
@@ -151,6 +159,7 @@ impl Match {
                 self.is_uncertain = true;
                 self.destinations.push(values);
             }
+            (None, Field::Unknown) => self.add_opaque_condition(),
             (None, _) => self.is_uncertain = true,
         }
         Some(())
@@ -159,7 +168,7 @@ impl Match {
     /// Takes the verdict from a map, or all its verdicts if the key is unknown.
     fn look_up_verdict(&mut self, register: &Register, map: &[Element]) {
         let Some(spans) = register.spans(map) else {
-            self.is_uncertain = true;
+            self.add_opaque_condition();
             self.verdicts
                 .extend(map.iter().filter_map(|element| element.verdict.clone()));
             return;
@@ -274,7 +283,7 @@ impl Chains {
                         found.look_up_verdict(&read(register), map);
                     } else {
                         // A map that was not read can have any verdict.
-                        found.is_uncertain = true;
+                        found.add_opaque_condition();
                         found.verdicts.extend([Verdict::Drop, Verdict::Unknown]);
                     }
                 }
@@ -291,14 +300,14 @@ impl Chains {
                             found.require(&register, values, *is_negated)?;
                         }
                         None if *is_negated => found.has_exemptions = true,
-                        None => found.is_uncertain = true,
+                        None => found.add_opaque_condition(),
                     }
                 }
                 Expression::NotListed => found.has_exemptions = true,
                 Expression::Assumed => found.is_assumed = true,
                 Expression::Verdict(verdict) => found.verdicts.push(verdict.clone()),
                 Expression::Unknown => {
-                    found.is_uncertain = true;
+                    found.add_opaque_condition();
                     // The expression may have written any register.
                     registers.clear();
                 }

@@ -292,6 +292,19 @@ pub(super) fn admitted(tables: &[Table], hook: Hook, packet: &Packet) -> Ranges 
     })
 }
 
+/// Whether a port's packets can meet a condition that weft can't read. It can name the port, as a
+/// concatenation or an ipset does.
+fn meets_opaque_rule(tables: &[Table], needs: &Needs, port: &Forwarded) -> bool {
+    let packet = Packet {
+        from: None,
+        from_index: None,
+        ..port.forms(None, needs).seen
+    };
+    bases(tables, Hook::Forward, packet.is_v6)
+        .flat_map(|(table, base)| table.rules.reachable(&base.name, &packet))
+        .any(|found| found.is_opaque || found.has_exemptions)
+}
+
 impl Protection {
     pub(crate) fn of(
         tables: &[Table],
@@ -306,16 +319,22 @@ impl Protection {
         let named = Named::at(tables, Hook::Forward);
         let mut by_class = BTreeMap::new();
         let mut moved = Vec::new();
-        for port in &needs.published {
-            let is_distinguished = by_class
-                .entry(named.class(port))
-                .or_insert_with(|| named.distinguish(port.vip_port, port.target));
-            if *is_distinguished {
+        let mut renumbered = BTreeMap::new();
+        for port in needs.published.iter().filter(|p| p.vip_port != p.target) {
+            let (is_distinguished, is_opaque) =
+                *by_class.entry(named.class(port)).or_insert_with(|| {
+                    let is_distinguished = named.distinguish(port.vip_port, port.target);
+                    (is_distinguished, meets_opaque_rule(tables, needs, port))
+                });
+            if is_distinguished {
                 moved.push(port);
+            }
+            if needs.changes_packets && (is_distinguished || is_opaque) {
+                renumbered.insert(port.key(), port.target);
             }
         }
 
-        let groups = named.groups(moved.iter().copied());
+        let groups = named.groups(moved.into_iter());
         let forward = entrances(devices, &[], |device, _| {
             limits(&groups, |port| {
                 let Forms { seen, applied } = port.forms(device, needs);
@@ -324,11 +343,6 @@ impl Protection {
                 strangers.complement()
             })
         });
-        let renumbered = if needs.changes_packets {
-            &moved[..]
-        } else {
-            &[]
-        };
 
         Self {
             input: input_entrances(&without_forward_bans(tables), needs, devices, &relayed),
@@ -336,10 +350,7 @@ impl Protection {
             relayed,
             forward,
             docker_user: docker_user_entrances(tables, needs, devices),
-            renumbered: renumbered
-                .iter()
-                .map(|port| (port.key(), port.target))
-                .collect(),
+            renumbered,
         }
     }
 }

@@ -281,6 +281,11 @@ fn packets_are_renumbered_only_for_rules_that_need_it() {
         ("--dport 8080 -j DROP", true),
         ("--dport 443 -j DROP", false),
         ("-o docker0 --dport 80 -j ACCEPT", false),
+        ("-i eth0 -d 10.32.0.0/12 -s 192.0.2.7/32 -j DROP", false),
+        ("-i eth1 -m set --match-set ports dst -j DROP", true),
+        ("-m set ! --match-set ports dst -j DROP", true),
+        ("-o docker0 -m set --match-set ports dst -j DROP", false),
+        ("--dport 443 -m set --match-set bans src -j DROP", false),
     ] {
         let table = table("ACCEPT", &format!("FORWARD -p tcp {rule}"));
         let protection = unrelayed(&[table], &publishing("10.47.0.2"), &uplink());

@@ -343,6 +343,44 @@ fn one_rule_for_the_container_s_port_applies_to_remote_backends() {
 }
 
 #[test]
+fn rules_that_weft_can_t_read_see_the_container_s_port() {
+    let lab = Lab::new("opaque-ports");
+    let subnet = lab.subnet("a");
+    let [h1, h2, banned, other] =
+        ["h1", "h2", "banned", "other"].map(|name| lab.host(name, &subnet));
+    lab.cluster(&[h1.clone(), h2.clone()]);
+    let _far = h2.serve_with("far", &["-p", "8080:80", "-p", "8080:80/udp"]);
+
+    let to = format!("{}:8080", h1.v4());
+    let served = |client: &Host| {
+        ["tcp", "udp"].map(|proto| client.tool(&["ask", proto, &to, "--wait", "1"]).is_ok())
+    };
+    let ip = banned.v4();
+    let by_nft = |rule: String| {
+        let chain = "chain routed { type filter hook forward priority 0;";
+        format!("nft 'table inet bans {{ {chain} {rule}; }}; }}'")
+    };
+    let by_ipset = format!(
+        "ipset create bans hash:ip,port; ipset add bans {ip},tcp:80; ipset add bans {ip},udp:80
+        iptables -A FORWARD -m set --match-set bans src,dst -j DROP"
+    );
+    let concatenation = by_nft(format!("ip saddr . th dport {{ {ip} . 80 }} drop"));
+    let map = by_nft(format!("th dport . ip saddr vmap {{ 80 . {ip} : drop }}"));
+
+    for ban in [concatenation, map, by_ipset] {
+        lab.wait("nothing is left of the last ban", 20, || {
+            !h1.run(&["nft", "list ruleset"]).ok().contains("renumber")
+                && served(&banned) == [true; 2]
+        });
+        h1.run(&["sh", "-ec", &ban]).ok();
+        lab.wait(&ban, 20, || served(&banned) == [false; 2]);
+        lab.wait("others are served", 20, || served(&other) == [true; 2]);
+        h1.paste("nft 'table inet bans; delete table inet bans'")
+            .ok();
+    }
+}
+
+#[test]
 fn bans_for_a_set_of_destinations_and_for_the_published_port_apply() {
     let lab = Lab::new("destinations");
     let subnet = lab.subnet("a");
