@@ -13,7 +13,7 @@ use crate::objects::{
 /// Decides about all claims on one host. Their order is irrelevant.
 pub fn assign<'a>(claims: &[Claim<'a>], host: &HostFacts) -> PortTable<'a> {
     let claims = claims.iter().filter(|claim| claim.by.is_known_on(host));
-    let ranges: Vec<_> = claims.clone().filter(|c| c.place.is_range()).collect();
+    let ranges = released::winning_ranges(claims.clone(), host);
 
     let mut claims = Sweep::new(claims.map(|claim| (claim.place.span(), claim)));
     let mut reservations = Sweep::new(host.reservations.iter().map(|r| (r.ports, r)));

@@ -10,7 +10,7 @@ pub(super) struct Contest<'c, 'a> {
     pub(super) host: &'c HostFacts,
     pub(super) addr: Option<IpAddr>,
     pub(super) claims: &'c [&'c Claim<'a>],
-    /// All claims to ranges, for the released order.
+    /// See [`released::winning_ranges`].
     pub(super) ranges: &'c [&'c Claim<'a>],
     /// The reservation at this address, or else the one at all addresses.
     pub(super) reservation: Option<&'c PortReservation>,

@@ -28,8 +28,29 @@ pub(super) fn can_reserve_at(addr: Option<IpAddr>, host: &HostFacts) -> bool {
     host.precedence == Precedence::Current || host.has_address(addr)
 }
 
+/// Returns the claims to ranges that keep later ones out. A barred claim does not.
+pub(super) fn winning_ranges<'c, 'a>(
+    claims: impl Iterator<Item = &'c Claim<'a>>,
+    host: &HostFacts,
+) -> Vec<&'c Claim<'a>> {
+    if host.precedence == Precedence::Current {
+        return Vec::new();
+    }
+
+    let mut ranges: Vec<_> = claims.filter(|claim| claim.place.is_range()).collect();
+    ranges.sort_by_cached_key(|range| rank(range, host));
+
+    let mut winners = Vec::new();
+    for range in ranges {
+        if bar(range, None, &winners, host).is_none() {
+            winners.push(range);
+        }
+    }
+    winners
+}
+
 /// Returns why a claim loses all its ports because of some of them. `reservation` is that of the
-/// cell, and `ranges` has all claims to ranges.
+/// cell, and `ranges` are the [`winning_ranges`].
 pub(super) fn bar<'a>(
     claim: &Claim<'a>,
     reservation: Option<&PortReservation>,
@@ -48,7 +69,6 @@ pub(super) fn bar<'a>(
         range.place.addr == claim.place.addr
             && range.place.span().meets(&claim.place.span()).is_some()
             && rank(range, host) < rank(claim, host)
-            && bar_of_host(range, host).is_none()
     };
     (claim.place.is_range() && ranges.iter().any(precedes)).then(beside)
 }

@@ -198,6 +198,16 @@ fn long_range_stays_closed_while_an_old_member_enforces_no_policy_for_it() {
 }
 
 #[test]
+fn barred_range_closes_no_other_one_beside_an_old_member() {
+    let mut cluster = Cluster::with_old_member();
+    cluster.start(&app("first", Declared, HERE, "8000-8002:8000-8002"));
+    cluster.start(&app("second", Declared, HERE, "8000-8299:8000-8299"));
+    cluster.start(&app("third", Container, HERE, "8003-8302:8003-8302"));
+    assert_eq!(cluster.server(OTHER, 8000), "first");
+    assert_eq!(cluster.server(OTHER, 8003), "third");
+}
+
+#[test]
 fn excluded_port_leads_to_nobody_in_the_list() {
     let mut cluster = Cluster::new();
     cluster.closed.push(ClosedPorts::new(
