@@ -187,15 +187,17 @@ impl Judge {
     /// Notes `rm --stop`, which retires a copy while another one runs.
     pub(super) fn on_retirement(&mut self, world: &World, host: usize) {
         self.retired.insert(host);
-        let others = self.wanted.iter().filter(|at| **at != host);
-        let running = others.map(|at| &world.hosts[*at]);
-        let running: Vec<_> = running.filter(|other| other.runs(world.subject)).collect();
-
-        if !self.is_divided && running.iter().any(|other| other.data.is_some()) {
+        let mut others = self.wanted.iter().filter(|at| **at != host);
+        if !self.is_divided
+            && others
+                .any(|at| world.hosts[*at].runs(world.subject) && world.hosts[*at].data.is_some())
+        {
             self.permitted.remove(&host);
         }
-        // The user has chosen a copy without data for the clients.
-        if running.iter().any(|other| other.data.is_none()) {
+
+        // The user leaves the clients to a copy without data.
+        let mut servers = world.servers_of(host).into_iter();
+        if servers.any(|at| world.hosts[at].data.is_none()) {
             for last in &mut self.last {
                 last.retain(|data| Some(*data) != world.hosts[host].data);
             }
