@@ -363,10 +363,15 @@ impl Entry {
         let is_twin = |copy: &ServiceCopy| {
             own.role == CopyRole::First && copy.role == CopyRole::First && copy.group != own.group
         };
-        let mut twins = others.clone().filter(is_twin);
-        if joins_all
-            && twins.any(|twin| twin.state.is_active() && Group::of(&twin) > Group::of(own))
-        {
+        // A stopped group without data would only keep clients from the other one's.
+        let mut group = others.clone().filter(|copy| copy.group == own.group);
+        let is_idle =
+            own.state == CopyState::Stopped && !own.has_data && !group.any(|copy| copy.has_data);
+        let precedes = |twin: ServiceCopy| {
+            let is_higher = Group::of(&twin) > Group::of(own);
+            twin.state.is_active() && ((joins_all && is_higher) || (is_idle && twin.has_data))
+        };
+        if others.clone().filter(is_twin).any(precedes) {
             own.role = CopyRole::Replica;
             return;
         }

@@ -505,6 +505,28 @@ fn global_copy_that_never_ran_replaces_nothing() {
 }
 
 #[test]
+fn stopped_replica_keeps_no_client_from_the_one_that_gets_data() {
+    let file = File {
+        subject: SUBJECTS[0],
+        mount: Mount::None,
+        is_global: false,
+        is_dependency: false,
+    };
+    let acts = [
+        (1, Act::Up(Names::None, Outcome::Started)),
+        (2, Act::Race),
+        (0, Act::Up(Names::None, Outcome::Created)),
+        (2, Act::Stop),
+        (1, Act::AddMount(Mount::OfImage)),
+        (0, Act::Up(Names::None, Outcome::Started)),
+        (1, Act::DownWithVolumes),
+        (3, Act::Up(Names::None, Outcome::Started)),
+        (3, Act::Wait),
+    ];
+    assert_all_use(3, file, &acts);
+}
+
+#[test]
 fn clients_keep_their_data_in_300_stories() {
     run_stories(300);
 }
