@@ -507,7 +507,9 @@ impl Entry {
                 let requested = latest.filter(|one| one.copy.rank > rank.max(self.withstood));
                 // Other spares of the group were retired while clients had this copy.
                 let is_given_up = |one: &HostCopy| {
-                    one.host == used.host && !one.copy.is_primary() && one.copy.group == used.group
+                    one.host == used.host
+                        && one.copy.role == CopyRole::Spare
+                        && one.copy.group == used.group
                 };
                 let is_successor_due = copies.all.iter().any(is_given_up)
                     && latest.is_none_or(|one| one.copy.rank <= used.rank)

@@ -521,7 +521,6 @@ fn stopped_replica_keeps_no_client_from_the_one_that_gets_data() {
         (0, Act::Up(Names::None, Outcome::Started)),
         (1, Act::DownWithVolumes),
         (3, Act::Up(Names::None, Outcome::Started)),
-        (3, Act::Wait),
     ];
     assert_all_use(3, file, &acts);
 }
