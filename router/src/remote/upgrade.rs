@@ -15,7 +15,7 @@ use clap::Args;
 use weft_model::command;
 
 use self::baseline::Baseline;
-use self::files::{conclude, copy, digest, exists, link, save_running};
+use self::files::{conclude, copy, digest, digests, exists, link, save_running};
 use self::lock::Lock;
 use self::progress::Progress;
 use super::copies::Copies;
@@ -210,7 +210,7 @@ fn go_forward(
     mut known: Baseline<'_>,
     before: &Status,
 ) -> anyhow::Result<Outcome> {
-    let progress = Progress::find(host, copies, before, &program.digest(), &copies.replaced);
+    let progress = digests(host, copies, before, &copies.replaced).progress(&program.digest());
     if progress == Progress::Done {
         return Ok((before.clone(), DoctorWarnings::new(), "had it already"));
     }
@@ -253,7 +253,7 @@ fn go_back(
     conclude(host, copies, before)?;
     let previous = previous(host, copies)?;
     let progress = digest(host, previous).map_or(Progress::NotBegun, |wanted| {
-        Progress::find(host, copies, before, &wanted, &copies.present)
+        digests(host, copies, before, &copies.present).progress(&wanted)
     });
     let working_pid = begin(host, copies, &copies.present, progress, &mut known, before)?;
 

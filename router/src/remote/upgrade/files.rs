@@ -2,13 +2,14 @@
 
 use weft_model::shell::quoted;
 
+use super::progress::Digests;
 use crate::remote::copies::Copies;
 use crate::remote::host::{Host, Status};
 
 const REPORT_FILE: &str = r#"if test -e "$0"; then echo file=present; fi"#;
 const COPY: &str = r#"cp -p "$0" "$1" && sync "$1""#;
 
-pub(super) fn running_program(daemon: &Status) -> String {
+fn running_program(daemon: &Status) -> String {
     format!("/proc/{}/exe", daemon.pid)
 }
 
@@ -22,6 +23,15 @@ pub(super) fn exists(host: &Host<'_>, path: &str) -> anyhow::Result<bool> {
 pub(super) fn digest(host: &Host<'_>, path: &str) -> Option<String> {
     let output = host.as_root(&format!("sha256sum {}", quoted(path)), &[]);
     output.ok()?.split_whitespace().next().map(str::to_owned)
+}
+
+/// Reads the digests of the installed program, the running one, and the copy `saved`.
+pub(super) fn digests(host: &Host<'_>, copies: &Copies, daemon: &Status, saved: &str) -> Digests {
+    Digests {
+        installed: digest(host, &copies.installed),
+        running: digest(host, &running_program(daemon)),
+        saved: digest(host, saved),
+    }
 }
 
 /// Copies the daemon's program. After an interruption, another one can be installed.
@@ -42,11 +52,7 @@ pub(super) fn conclude(host: &Host<'_>, copies: &Copies, daemon: &Status) -> any
         return Ok(());
     }
 
-    let replaced = digest(host, &copies.replaced);
-    let is_installed = replaced.is_some() && replaced == digest(host, &copies.installed);
-    // After an interrupted restoration, the failed program still runs.
-    let running = || digest(host, &running_program(daemon));
-    if is_installed && running().is_none_or(|running| Some(running) == replaced) {
+    if digests(host, copies, daemon, &copies.replaced).is_unchanged() {
         // Nothing was replaced, so the way back stays the same.
         return host.remove(&copies.replaced);
     }
