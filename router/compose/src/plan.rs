@@ -154,6 +154,15 @@ impl Step {
         })
     }
 
+    /// Whether this host's copy is stopped, and another one runs that is newer or was the first.
+    fn is_superseded(&self) -> bool {
+        let is_stopped_replica = self
+            .own_home()
+            .is_some_and(|own| !own.is_active() && own.copy.role == CopyRole::Replica);
+        self.later_homes().next().is_some()
+            || (is_stopped_replica && self.copies.other_primaries().any(HostCopy::is_active))
+    }
+
     /// Returns this host's home under a former name, unless the service has other data by now.
     fn inherited(&self) -> Option<&Former> {
         let own = self.former.iter().find(|former| former.home.local)?;
@@ -445,9 +454,7 @@ impl<'a> Planner<'a> {
             }
             // A constraint moves a service of which nothing is left here.
             Some(own) if own.copy.is_vacant() && !self.is_allowed_here(&step) => Decision::Excluded,
-            Some(_)
-                if is_single(service) && !step.has_data && step.later_homes().next().is_some() =>
-            {
+            Some(_) if is_single(service) && !step.has_data && step.is_superseded() => {
                 Decision::Elsewhere
             }
             Some(_) => Decision::AtHome,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::file::{Mount, model};
+use super::file::{Mount, PROJECT, model};
 use super::world::World;
 use crate::model::Model;
 use crate::plan::{Concern, Refusal};
@@ -435,6 +435,28 @@ fn moved_scheduler_does_not_start_again_on_its_former_host() {
 
     world.up(1, &model, "cron");
     assert_eq!(world.up(0, &model, "").0, "web");
+}
+
+#[test]
+fn second_scheduler_of_a_split_does_not_start_again() {
+    let model = model(json!({"cron": {"deploy": {"replicas": 1}}}));
+    let mut world = World::new();
+    world.hosts[1].side = 1;
+    world.up(0, &model, "");
+    world.up(1, &model, "");
+    world.hosts[1].side = 0;
+    world.settle();
+
+    let copies = world.view(0).copies_of(PROJECT);
+    let replica = usize::from(copies["cron"].own().unwrap().copy.is_primary());
+    world.hosts[replica].stop();
+    world.settle();
+    assert_eq!(world.up(replica, &model, "").0, "");
+
+    // It is still a copy, which the user can start in place of the other one.
+    world.hosts[1 - replica].stop();
+    world.settle();
+    assert_eq!(world.up(replica, &model, "").0, "cron");
 }
 
 #[test]
