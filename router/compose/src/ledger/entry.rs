@@ -356,27 +356,31 @@ impl Entry {
         };
         // Without data, clients use all running copies. They must keep them if data is added.
         let joins_all = own.state == CopyState::Running && !own.has_data && !copies.has_data();
-        let others = copies.other_primaries().map(|one| one.copy);
-        let others = others.filter(|copy| copy.state != CopyState::Planned);
+        let others = copies
+            .other_primaries()
+            .filter(|one| one.copy.state != CopyState::Planned);
 
         // Of two copies that no user has asked for, only one may get data.
         let is_twin = |copy: &ServiceCopy| {
             own.role == CopyRole::First && copy.role == CopyRole::First && copy.group != own.group
         };
         // A stopped group without data would only keep clients from the other one's.
-        let mut group = others.clone().filter(|copy| copy.group == own.group);
+        let mut group = others.clone().filter(|one| one.copy.group == own.group);
         let is_idle =
-            own.state == CopyState::Stopped && !own.has_data && !group.any(|copy| copy.has_data);
-        let precedes = |twin: ServiceCopy| {
-            let is_higher = Group::of(&twin) > Group::of(own);
-            twin.state.is_active() && ((joins_all && is_higher) || (is_idle && twin.has_data))
+            own.state == CopyState::Stopped && !own.has_data && !group.any(|one| one.copy.has_data);
+        let precedes = |twin: &HostCopy| {
+            let is_higher = twin.copy.state.is_active() && Group::of(&twin.copy) > Group::of(own);
+            let serves_data = twin.is_active() && twin.copy.has_data;
+            is_twin(&twin.copy) && ((joins_all && is_higher) || (is_idle && serves_data))
         };
-        if others.clone().filter(is_twin).any(precedes) {
+        if others.clone().any(precedes) {
             own.role = CopyRole::Replica;
             return;
         }
 
-        let beside = others.filter(|copy| copy.group == own.group || (joins_all && !is_twin(copy)));
+        let beside = others
+            .map(|one| one.copy)
+            .filter(|copy| copy.group == own.group || (joins_all && !is_twin(copy)));
         let highest = beside
             .map(|copy| Group::of(&copy))
             .fold(Group::of(own), Ord::max);
@@ -495,7 +499,7 @@ impl Entry {
         let homes = copies
             .other_primaries()
             .filter(|one| one.copy.state != CopyState::Planned);
-        let order = |one: &&HostCopy| (one.copy.rank, one.copy.group, one.host);
+        let order = |one: &&HostCopy| (one.copy.rank, one.copy.has_data, one.copy.group, one.host);
         let occupied = homes.clone().filter(|one| !one.copy.is_vacant());
         let latest = occupied.max_by_key(order);
         let chosen = match self.used {
