@@ -469,12 +469,7 @@ fn assert_all_use(home: usize, file: File, acts: &[(usize, Act)]) {
 
 #[test]
 fn copy_that_was_retired_long_ago_delays_no_new_home() {
-    let file = File {
-        subject: SUBJECTS[0],
-        mount: Mount::Volume,
-        is_global: false,
-        is_dependency: false,
-    };
+    let file = File::with(Mount::Volume);
     let acts = [
         (2, Act::Up(Names::None, Outcome::Started)),
         (3, Act::Up(Names::Subject, Outcome::Started)),
@@ -489,10 +484,8 @@ fn copy_that_was_retired_long_ago_delays_no_new_home() {
 #[test]
 fn global_copy_that_never_ran_replaces_nothing() {
     let file = File {
-        subject: SUBJECTS[0],
-        mount: Mount::None,
         is_global: true,
-        is_dependency: false,
+        ..File::with(Mount::None)
     };
     let acts = [
         (1, Act::Up(Names::Subject, Outcome::Started)),
@@ -506,12 +499,7 @@ fn global_copy_that_never_ran_replaces_nothing() {
 
 #[test]
 fn stopped_replica_keeps_no_client_from_the_one_that_gets_data() {
-    let file = File {
-        subject: SUBJECTS[0],
-        mount: Mount::None,
-        is_global: false,
-        is_dependency: false,
-    };
+    let file = File::with(Mount::None);
     let acts = [
         (1, Act::Up(Names::None, Outcome::Started)),
         (2, Act::Race),

@@ -38,6 +38,15 @@ pub(super) fn model(services: Value) -> Model {
 }
 
 impl File {
+    pub(super) fn with(mount: Mount) -> Self {
+        Self {
+            subject: SUBJECTS[0],
+            mount,
+            is_global: false,
+            is_dependency: false,
+        }
+    }
+
     pub(super) fn model(&self) -> Model {
         let volumes = match self.mount {
             Mount::None | Mount::OfImage => json!([]),
