@@ -2,7 +2,7 @@
 //! with the highest `gw-priority`, and among equals the first in `docker run` or in the Compose
 //! file. By themselves, engines prefer the network with more gateways, or else the first by name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tracing::debug;
 use weft_host::containers::private_names::netns_at;
+use weft_host::engine::summary::RequestedPort;
 use weft_model::objects::{COMPOSE_SERVICE_LABEL, Target};
 use weft_model::{Label, NetworkName};
 
@@ -27,9 +28,6 @@ const LIST_TIMEOUT: Duration = Duration::from_millis(300);
 /// The same for a container with ports. Without the list, a busy host would admit two containers
 /// with the same port.
 const LIST_TIMEOUT_FOR_PORTS: Duration = Duration::from_secs(5);
-
-/// How long to wait for inspections that tell starting containers apart.
-const INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Network that provides a container's default route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,11 +108,7 @@ impl Driver {
         let netns = netns_at(&request.sandbox_key);
         let is_running = netns.is_some_and(|netns| self.private.knows(netns));
         if !is_running {
-            let mut starting = self.starting_for(request, LIST_TIMEOUT).await;
-            if self.common_route(&starting) == Some(DefaultRoute::Unknown) {
-                self.wait_for_inspections(&starting).await;
-                self.keep_with_same_ports(&mut starting, request);
-            }
+            let starting = self.starting_for(request, LIST_TIMEOUT).await;
             if let Some(route) = self.common_route(&starting) {
                 return route;
             }
@@ -143,34 +137,31 @@ impl Driver {
     /// Returns the containers that a request may be for. Empty if the engine doesn't answer.
     async fn starting_for(&self, request: &EndpointRequest, timeout: Duration) -> Vec<Listed> {
         let starting = self.starting(timeout, |_, id| id == request.network).await;
-        let mut starting = starting.unwrap_or_default();
-        self.keep_with_same_ports(&mut starting, request);
-        starting
-    }
-
-    /// Removes the containers that are known to publish other ports than those in the request.
-    fn keep_with_same_ports(&self, containers: &mut Vec<Listed>, request: &EndpointRequest) {
+        let starting = starting.unwrap_or_default();
         let Some(requested) = ports::as_requested(&request.options) else {
-            return;
+            return starting;
         };
-        containers.retain(|listed| {
-            let summary = self.private.summary_of(&listed.id);
-            let own = summary.as_ref().and_then(|s| s.requested_ports.as_ref());
-            own.is_none_or(|own| *own == requested)
-        });
+
+        let mut possible = Vec::new();
+        for listed in starting {
+            let own = self.requested_ports(&listed.id).await;
+            if own.is_none_or(|own| own == requested) {
+                possible.push(listed);
+            }
+        }
+        possible
     }
 
-    /// Waits until at most one of these containers is not inspected. The engine may not answer for
-    /// the one that it is starting.
-    async fn wait_for_inspections(&self, containers: &[Listed]) {
-        let mut changes = self.private.changes();
-        let is_unknown = |listed: &&Listed| self.private.summary_of(&listed.id).is_none();
-        let inspected = async {
-            while containers.iter().filter(is_unknown).count() > 1 {
-                let _ = changes.changed().await;
-            }
-        };
-        let _ = tokio::time::timeout(INSPECTION_TIMEOUT, inspected).await;
+    /// Returns the ports that a container is to publish, if they are known.
+    async fn requested_ports(&self, id: &str) -> Option<BTreeSet<RequestedPort>> {
+        if let Some(summary) = self.private.summary_of(id) {
+            return summary.requested_ports.clone();
+        }
+
+        // The start has begun before the inspection, which now waits for its end.
+        let (files, id) = (self.container_files(), id.to_owned());
+        let read = tokio::task::spawn_blocking(move || files.requested_ports(&id));
+        read.await.ok()?
     }
 
     /// Returns the names by id of the containers in this network that may be starting, or `None` if

@@ -5,7 +5,7 @@ use std::fs::{self, OpenOptions};
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -15,8 +15,6 @@ use weft_host::error::ApiError;
 use super::Driver;
 use super::messages::EndpointRequest;
 
-/// Used while the engine starts, and can't be asked for its directory.
-const DEFAULT_ROOT: &str = "/var/lib/docker";
 /// The engine has written the file just before its request. Older files are not read.
 const MAX_AGE: Duration = Duration::from_secs(60);
 /// Containers can write to the file. A longer one is not read.
@@ -27,17 +25,17 @@ impl Driver {
     pub(super) async fn endpoint_info(&self, request: EndpointRequest) -> Result<Value, ApiError> {
         let id = self.endpoint_of(&request.endpoint);
         if let Some(endpoint) = id.and_then(|id| self.endpoint(&id).ok()) {
-            let root = self.state.info().map(|info| info.root);
-            let root = root.unwrap_or_else(|| PathBuf::from(DEFAULT_ROOT));
-            let _ = tokio::task::spawn_blocking(move || correct_all(&root, endpoint.ip)).await;
+            let files = self.container_files();
+            let correct = move || correct_all(&files.directory(), endpoint.ip);
+            let _ = tokio::task::spawn_blocking(correct).await;
         }
         Ok(json!({"Value": {}}))
     }
 }
 
 /// The request doesn't name the container, but only its own file has the address.
-fn correct_all(root: &Path, ip: Ipv4Addr) {
-    let containers = fs::read_dir(root.join("containers"));
+fn correct_all(directory: &Path, ip: Ipv4Addr) {
+    let containers = fs::read_dir(directory);
     for container in containers.into_iter().flatten().flatten() {
         let path = container.path().join("hosts");
         let is_new = fs::symlink_metadata(&path).is_ok_and(|file| {
@@ -72,7 +70,7 @@ mod tests {
     #[test]
     fn only_the_own_address_is_corrected() {
         let root = tempfile::tempdir().unwrap();
-        let hosts = root.path().join("containers/9a0b/hosts");
+        let hosts = root.path().join("9a0b/hosts");
         fs::create_dir_all(hosts.parent().unwrap()).unwrap();
         fs::write(
             &hosts,

@@ -12,6 +12,7 @@
 //! | `summarize.rs`, `sidecars.rs` | containers without an endpoint of their own |
 //! | `mounts.rs` | the mounts that hold data |
 //! | `projects.rs` | Compose projects: their networks, and their services on all hosts |
+//! | `container_files.rs` | the engine's files about containers that are starting |
 //! | `hosts_file.rs` | corrects `/etc/hosts` in containers of Docker 28 |
 //! | `replicas.rs` | keeps clients away from containers that start or stop |
 //! | `away.rs` | answers the engine while no daemon runs |
@@ -29,6 +30,7 @@
 pub mod api;
 mod away;
 mod candidate;
+mod container_files;
 mod containers;
 mod default_address;
 mod default_route;

@@ -9,7 +9,7 @@ use weft_host::engine::summary::{DataMount, Membership, RequestedPort, Summary};
 use weft_model::Proto;
 use weft_model::objects::{ContainerPorts, ServiceState, query_name};
 
-use super::inspected::{HostPort, Inspected, PortMap};
+use super::inspected::{HostConfig, HostPort, Inspected, PortMap};
 use super::ports::DYNAMIC;
 use super::scopes::Binding;
 
@@ -61,8 +61,7 @@ pub(super) fn summarize(
         started: container.state.started_at.clone(),
         network_mode: host_config.network_mode.clone(),
         networks: networks.collect(),
-        requested_ports: (!host_config.publish_all_ports)
-            .then(|| requested(host_config.port_bindings.as_ref())),
+        requested_ports: requested_ports(host_config),
         has_port_without_address: port_bindings(container).iter().any(|b| b.address.is_none()),
         published: published(settings.ports.as_ref()),
         data,
@@ -147,13 +146,15 @@ pub(super) fn port_bindings(container: &Inspected) -> Vec<Binding> {
     all
 }
 
-fn requested(ports: Option<&PortMap>) -> BTreeSet<RequestedPort> {
+/// Returns `None` if the engine derives the ports from the image.
+pub(super) fn requested_ports(config: &HostConfig) -> Option<BTreeSet<RequestedPort>> {
+    let ports = config.port_bindings.as_ref();
     let requested = bindings(ports).map(|(proto, target, binding)| RequestedPort {
         proto,
         target,
         port: host_ports(&binding.host_port).map_or(0, |ports| *ports.start()),
     });
-    requested.collect()
+    (!config.publish_all_ports).then(|| requested.collect())
 }
 
 fn published(ports: Option<&PortMap>) -> BTreeSet<ContainerPorts> {

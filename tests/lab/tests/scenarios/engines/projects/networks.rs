@@ -5,6 +5,20 @@ use std::time::Duration;
 use super::{Project, items, probes, run_on_machine, server_at, text, two_hosts};
 use crate::labels::words;
 
+/// Creates and starts a project's containers while the daemon is suspended. Docker answers no
+/// inspection of a container that it is starting.
+const START_UNSEEN: &str = r#"
+    kill -STOP $daemon
+    trap 'kill -CONT $daemon' EXIT
+    docker compose up --no-start
+    all=$(docker ps --quiet --filter status=created)
+    for one in $all; do docker start $one & done
+    for one in $all; do
+        while timeout 1 docker inspect $one >/dev/null; do :; done
+    done
+    kill -CONT $daemon
+    wait"#;
+
 /// Runs a command that moves both projects. Some versions of Compose create containers that can't
 /// move. They must keep running then, and the advice must work.
 fn move_all(project: &Project, neighbour: &Project, command: &str) {
@@ -190,8 +204,7 @@ networks: { weft: { external: true }, default: {} }";
         [8001, 8002, 8003, 8004].map(|port| server_at(&scene.outside, &host.v4().to_string(), port))
     };
 
-    for command in ["up -d", "restart", "up -d --force-recreate"] {
-        project.run(&format!("docker compose {command}")).ok();
+    let check = |command: &str| {
         let is_right = scene.lab.becomes_true(20, || {
             servers(&scene.h1) == ["a", "b", "c", "d"] && servers(&scene.h2) == ["a", "", "", "d"]
         });
@@ -201,7 +214,19 @@ networks: { weft: { external: true }, default: {} }";
             servers(&scene.h1),
             servers(&scene.h2)
         );
+    };
+    for command in ["up -d", "restart", "up -d --force-recreate"] {
+        project.run(&format!("docker compose {command}")).ok();
+        check(command);
     }
+
+    // On a busy host, the starts begin before the daemon has inspected the containers.
+    project.run("docker compose down").ok();
+    let daemon = scene.h1.daemon_pid();
+    project
+        .run(&format!("daemon={daemon}\n{START_UNSEEN}"))
+        .ok();
+    check("start");
 }
 
 #[test]

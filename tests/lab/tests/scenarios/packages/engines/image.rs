@@ -61,6 +61,9 @@ fn weft_runs_on_a_host_by_its_image_and_has_its_containers() {
     for name in ["driven", "attached"] {
         is_reached(&lab, &h2, name);
     }
+    // The daemon finds Docker's directory, although its container has no mount of it.
+    let hosts = engine.exec("driven", &["cat", "/etc/hosts"]).ok();
+    assert!(!hosts.contains("::ffff:"), "{hosts}");
 
     // Another container of the image takes over the state: an upgrade.
     engine.run(&["rm", "--force", "weft"]).ok();
