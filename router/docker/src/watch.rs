@@ -107,6 +107,8 @@ async fn watch_engines(driver: &Arc<Driver>) {
 async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
     // Subscribes first, so that no change is missed.
     let mut events = engine.events().await?;
+    // Containers can start from now on, and need the engine's directory.
+    driver.engine_info(engine).await?;
     driver.core.may_write().await;
     let view = driver.core.view().context("the daemon is stopping")?;
     let batch = default_address::update(engine, &driver.state, &view).await?;
@@ -118,7 +120,6 @@ async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
     driver.state.deletions.notify_one();
     driver.start_waiting(engine).await?;
     driver.start_interrupted(engine).await;
-    driver.engine_info(engine).await?;
 
     let mut inspections = Inspections {
         slots: Arc::new(Semaphore::new(MAX_INSPECTIONS)),
