@@ -154,13 +154,17 @@ impl Step {
         })
     }
 
-    /// Whether this host's copy is stopped, and another one runs that is newer or was the first.
+    /// Whether this host's copy is stopped while another one runs in its place: a later one, or a
+    /// permitted one if no user has asked for both.
     fn is_superseded(&self) -> bool {
-        let is_stopped_replica = self
-            .own_home()
-            .is_some_and(|own| !own.is_active() && own.copy.role == CopyRole::Replica);
-        self.later_homes().next().is_some()
-            || (is_stopped_replica && self.copies.other_primaries().any(HostCopy::is_active))
+        let Some(own) = self.own_home().filter(|own| !own.is_active()) else {
+            return false;
+        };
+        let is_substitute = |one: &HostCopy| {
+            let is_wanted_twice = own.copy.is_primary() && one.copy.is_primary();
+            one.is_active() && self.allows(&one.node) && !is_wanted_twice
+        };
+        self.later_homes().next().is_some() || self.other_homes().any(is_substitute)
     }
 
     /// Returns this host's home under a former name, unless the service has other data by now.
@@ -231,11 +235,12 @@ impl<'a> Request<'a> {
         // Compose lists a service's companions among its dependencies, so they are decided first.
         for name in model.closure(model.services.keys(), &|_| false) {
             let mut step = planner.step(name);
-            let is_new = matches!(
-                step.decision,
-                Decision::First | Decision::Replica | Decision::Spare
-            );
-            if is_new && !self.is_named && absent_companion(model, name, &steps).is_some() {
+            let is_dispensable = match step.decision {
+                Decision::First | Decision::Replica | Decision::Spare => true,
+                Decision::AtHome => !step.has_data && step.is_superseded(),
+                _ => false,
+            };
+            if is_dispensable && !self.is_named && absent_companion(model, name, &steps).is_some() {
                 step.decision = Decision::Separated;
             }
             steps.insert(name, step);

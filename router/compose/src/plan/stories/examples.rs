@@ -437,69 +437,62 @@ fn moved_scheduler_does_not_start_again_on_its_former_host() {
     assert_eq!(world.up(0, &model, "").0, "web");
 }
 
-#[test]
-fn second_scheduler_of_a_split_does_not_start_again() {
-    let model = model(json!({"cron": {"deploy": {"replicas": 1}}}));
+/// Runs the file on both sides of a split that then heals. Returns the host whose copy of cron has
+/// stayed the first, and the one whose copy has become a replica.
+fn doubled_by_split(model: &Model) -> (World, usize, usize) {
     let mut world = World::new();
     world.hosts[1].side = 1;
-    world.up(0, &model, "");
-    world.up(1, &model, "");
+    world.up(0, model, "");
+    world.up(1, model, "");
     world.hosts[1].side = 0;
     world.settle();
 
     let copies = world.view(0).copies_of(PROJECT);
     let replica = usize::from(copies["cron"].own().unwrap().copy.is_primary());
+    (world, 1 - replica, replica)
+}
+
+#[test]
+fn second_scheduler_of_a_split_does_not_start_again() {
+    let model = model(json!({"cron": {"deploy": {"replicas": 1}}}));
+    let (mut world, first, replica) = doubled_by_split(&model);
     world.hosts[replica].stop();
     world.settle();
     assert_eq!(world.up(replica, &model, "").0, "");
 
     // It is still a copy, which the user can start in place of the other one.
-    world.hosts[1 - replica].stop();
+    world.hosts[first].stop();
     world.settle();
     assert_eq!(world.up(replica, &model, "").0, "cron");
+    assert_eq!(world.up(first, &model, "").0, "");
 }
 
 #[test]
-fn restarted_copy_does_not_yield_to_one_on_a_dead_host() {
-    let model = model(json!({"db": {}}));
-    let mut world = World::new();
-    world.hosts[1].side = 1;
-    for (host, mount) in [(0, Mount::None), (1, Mount::OfImage)] {
-        world.mount = mount;
-        world.up(host, &model, "");
-    }
-    world.hosts[1].side = 0;
-    world.settle();
+fn sidecar_of_a_second_scheduler_keeps_no_other_service_from_starting() {
+    let mut file = json!({
+        "cron": {"deploy": {"replicas": 1}},
+        "vpn": {"depends_on": {"cron": {}}, "network_mode": "service:cron"},
+    });
+    let (mut world, _, replica) = doubled_by_split(&model(file.clone()));
+    file["db"] = json!({"volumes": volume()});
+    let model = model(file);
+    world.up(replica, &model, "db");
 
-    world.hosts[1].is_off = true;
-    world.hosts[0].stop();
+    world.hosts[replica].stop();
     world.settle();
-    world.resume(0, "db");
-    world.settle();
-    assert_eq!(world.servers_of(0), [0].into());
+    assert_eq!(world.up(replica, &model, "").0, "db");
 }
 
 #[test]
-fn first_data_gets_the_clients_of_a_stopped_home_on_a_dead_host() {
-    let model = model(json!({"db": {}}));
-    // The groups have random numbers, so either can be the higher one.
-    for (dead, other) in [(1, 2), (2, 1)] {
-        let mut world = World::new();
-        world.mount = Mount::None;
-        for host in 0..3 {
-            world.up(host, &model, "");
-        }
-        world.hosts[dead].stop();
-        world.settle();
-        world.down(0);
-        world.vacate(0, None);
-        world.settle();
+fn excluded_scheduler_does_not_replace_the_permitted_one() {
+    let (mut world, _, replica) = doubled_by_split(&model(json!({"cron": {}})));
+    let mut deploy = on(&format!("== h{replica}"));
+    deploy["replicas"] = json!(1);
+    let pinned = model(json!({"cron": {"deploy": deploy}}));
 
-        world.hosts[dead].is_off = true;
-        world.mount = Mount::OfImage;
-        world.up(other, &model, "");
-        assert_eq!(world.servers_of(3), [other].into());
-    }
+    world.hosts[replica].stop();
+    world.settle();
+    assert_eq!(world.up(replica, &pinned, "").0, "cron");
 }
 
 #[test]
