@@ -514,6 +514,26 @@ fn stopped_replica_keeps_no_client_from_the_one_that_gets_data() {
 }
 
 #[test]
+fn only_copy_keeps_its_clients_when_a_named_home_returns() {
+    let mut story = Story::new(File::with(Mount::None));
+    for (host, act) in [
+        (2, Act::Up(Names::None, Outcome::Started)),
+        (0, Act::Up(Names::Subject, Outcome::Started)),
+        (2, Act::Down),
+        (1, Act::Up(Names::None, Outcome::Started)),
+        (0, Act::Down),
+        (1, Act::AddMount(Mount::OfImage)),
+    ] {
+        story.act(host, act);
+    }
+
+    let (_, warnings) = story.world.up(0, &story.file.model(), "");
+    assert!(warnings.contains("clients use both"), "{warnings}");
+    story.act(1, Act::Pause);
+    assert_eq!(story.world.servers_of(3), [0, 1].into());
+}
+
+#[test]
 fn clients_keep_their_data_in_300_stories() {
     run_stories(300);
 }

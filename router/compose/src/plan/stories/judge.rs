@@ -148,7 +148,7 @@ impl Judge {
             Some(Intent::Move) => self.wanted.clear(),
             _ => {}
         }
-        if is_named {
+        if is_named || is_only_copy(world, host) {
             self.on_wanted(host);
         }
     }
@@ -228,4 +228,13 @@ impl Judge {
     pub(super) fn forget_clients(&mut self, host: usize) {
         self.last[host].clear();
     }
+}
+
+/// Whether clients get a host's data, and the other hosts have neither data nor containers.
+fn is_only_copy(world: &World, host: usize) -> bool {
+    let is_vacant = |at: usize| {
+        let other = &world.hosts[at];
+        other.data.is_none() && !other.containers.contains_key(world.subject)
+    };
+    !world.used_by(host).is_empty() && (0..HOSTS).all(|at| at == host || is_vacant(at))
 }
