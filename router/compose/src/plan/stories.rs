@@ -514,12 +514,26 @@ fn stopped_replica_keeps_no_client_from_the_one_that_gets_data() {
 }
 
 #[test]
+fn home_that_is_down_yields_to_the_first_data_of_a_former_one() {
+    let acts = [
+        (2, Act::Up(Names::None, Outcome::Started)),
+        (2, Act::Stop),
+        (0, Act::Up(Names::Subject, Outcome::Started)),
+        (0, Act::Down),
+        (2, Act::AddMount(Mount::OfImage)),
+        (0, Act::Race),
+    ];
+    assert_all_use(2, File::with(Mount::None), &acts);
+}
+
+#[test]
 fn only_copy_keeps_its_clients_when_a_named_home_returns() {
     let mut story = Story::new(File::with(Mount::None));
     for (host, act) in [
         (2, Act::Up(Names::None, Outcome::Started)),
         (0, Act::Up(Names::Subject, Outcome::Started)),
         (2, Act::Down),
+        (3, Act::Up(Names::None, Outcome::Started)),
         (1, Act::Up(Names::None, Outcome::Started)),
         (0, Act::Down),
         (1, Act::AddMount(Mount::OfImage)),

@@ -132,6 +132,11 @@ impl Judge {
         {
             self.permitted.insert(host);
         }
+
+        // A home's data can end another home of which nothing is left.
+        if self.permitted.contains(&host) && world.hosts[host].data.is_some() {
+            self.wanted.retain(|at| !is_vacant(world, *at));
+        }
     }
 
     /// Notes that a host's subject runs. `is_named` if the same command has named it.
@@ -148,9 +153,18 @@ impl Judge {
             Some(Intent::Move) => self.wanted.clear(),
             _ => {}
         }
-        if is_named || is_only_copy(world, host) {
+        if is_named || self.is_only_copy(world, host) {
             self.on_wanted(host);
         }
+    }
+
+    /// Whether clients get this host's data, no other has any, and nothing is left of other homes.
+    fn is_only_copy(&self, world: &World, host: usize) -> bool {
+        let is_rival = |at: usize| {
+            world.hosts[at].data.is_some()
+                || (self.permitted.contains(&at) && !is_vacant(world, at))
+        };
+        !world.used_by(host).is_empty() && !(0..HOSTS).any(|at| at != host && is_rival(at))
     }
 
     pub(super) fn on_wanted(&mut self, host: usize) {
@@ -230,11 +244,8 @@ impl Judge {
     }
 }
 
-/// Whether clients get a host's data, and the other hosts have neither data nor containers.
-fn is_only_copy(world: &World, host: usize) -> bool {
-    let is_vacant = |at: usize| {
-        let other = &world.hosts[at];
-        other.data.is_none() && !other.containers.contains_key(world.subject)
-    };
-    !world.used_by(host).is_empty() && (0..HOSTS).all(|at| at == host || is_vacant(at))
+/// Whether a host has neither containers nor data of the subject.
+fn is_vacant(world: &World, host: usize) -> bool {
+    let host = &world.hosts[host];
+    host.data.is_none() && !host.containers.contains_key(world.subject)
 }
