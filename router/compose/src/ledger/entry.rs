@@ -343,8 +343,11 @@ impl Entry {
             }
             // Its data is empty or stale, whatever has become of the home.
             Some(CopyRole::Spare) if has_data => CopyRole::Spare,
+            // The record of a client can arrive before that of the home whose data it uses.
+            Some(CopyRole::Replica) if !has_data && (is_taken || !copies.uses.is_empty()) => {
+                CopyRole::Replica
+            }
             _ if !is_taken => CopyRole::First,
-            Some(CopyRole::Replica) if !has_data => CopyRole::Replica,
             _ => CopyRole::Spare,
         }
     }

@@ -527,6 +527,19 @@ fn home_that_is_down_yields_to_the_first_data_of_a_former_one() {
 }
 
 #[test]
+fn replica_does_not_succeed_a_home_that_has_yielded_to_data() {
+    let mut story = Story::new(File::with(Mount::None));
+    story.act(1, Act::Race);
+    story.act(1, Act::Down);
+    story.act(0, Act::Up(Names::None, Outcome::Started));
+
+    // h2 hears that h1 is no home before it hears that h0 is one.
+    story.world.order = vec![1, 0, 2, 3];
+    story.act(0, Act::AddMount(Mount::OfImage));
+    assert_eq!(story.world.servers_of(2), [0].into());
+}
+
+#[test]
 fn only_copy_keeps_its_clients_when_a_named_home_returns() {
     let mut story = Story::new(File::with(Mount::None));
     for (host, act) in [
