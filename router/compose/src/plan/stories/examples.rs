@@ -496,6 +496,49 @@ fn excluded_scheduler_does_not_replace_the_permitted_one() {
 }
 
 #[test]
+fn restarted_copy_does_not_yield_to_one_on_a_dead_host() {
+    let model = model(json!({"db": {}}));
+    let mut world = World::new();
+    world.hosts[1].side = 1;
+    for (host, mount) in [(0, Mount::None), (1, Mount::OfImage)] {
+        world.mount = mount;
+        world.up(host, &model, "");
+    }
+    world.hosts[1].side = 0;
+    world.settle();
+
+    world.hosts[1].is_off = true;
+    world.hosts[0].stop();
+    world.settle();
+    world.resume(0, "db");
+    world.settle();
+    assert_eq!(world.servers_of(0), [0].into());
+}
+
+#[test]
+fn first_data_gets_the_clients_of_a_stopped_home_on_a_dead_host() {
+    let model = model(json!({"db": {}}));
+    // The groups have random numbers, so either can be the higher one.
+    for (dead, other) in [(1, 2), (2, 1)] {
+        let mut world = World::new();
+        world.mount = Mount::None;
+        for host in 0..3 {
+            world.up(host, &model, "");
+        }
+        world.hosts[dead].stop();
+        world.settle();
+        world.down(0);
+        world.vacate(0, None);
+        world.settle();
+
+        world.hosts[dead].is_off = true;
+        world.mount = Mount::OfImage;
+        world.up(other, &model, "");
+        assert_eq!(world.servers_of(3), [other].into());
+    }
+}
+
+#[test]
 fn retired_copy_starts_again_only_with_the_label() {
     let (mut world, unlabelled) = shop();
     world.up(1, &unlabelled, "db");
