@@ -154,17 +154,15 @@ impl Step {
         })
     }
 
-    /// Whether this host's copy is stopped while another one runs in its place: a later one, or a
-    /// permitted one if no user has asked for both.
+    /// Whether this host's copy is stopped while another one runs in its place: a later one, or
+    /// for a replica any permitted one.
     fn is_superseded(&self) -> bool {
         let Some(own) = self.own_home().filter(|own| !own.is_active()) else {
             return false;
         };
-        let is_substitute = |one: &HostCopy| {
-            let is_wanted_twice = own.copy.is_primary() && one.copy.is_primary();
-            one.is_active() && self.allows(&one.node) && !is_wanted_twice
-        };
-        self.later_homes().next().is_some() || self.other_homes().any(is_substitute)
+        let is_substitute = |one: &HostCopy| one.is_active() && self.allows(&one.node);
+        self.later_homes().next().is_some()
+            || (!own.copy.is_primary() && self.other_homes().any(is_substitute))
     }
 
     /// Returns this host's home under a former name, unless the service has other data by now.

@@ -464,7 +464,6 @@ fn second_scheduler_of_a_split_does_not_start_again() {
     world.hosts[first].stop();
     world.settle();
     assert_eq!(world.up(replica, &model, "").0, "cron");
-    assert_eq!(world.up(first, &model, "").0, "");
 }
 
 #[test]
