@@ -343,8 +343,7 @@ impl Entry {
             }
             // Its data is empty or stale, whatever has become of the home.
             Some(CopyRole::Spare) if has_data => CopyRole::Spare,
-            // The record of a client can arrive before that of the home whose data it uses.
-            Some(CopyRole::Replica) if !has_data && (is_taken || !copies.uses.is_empty()) => {
+            Some(CopyRole::Replica) if !has_data && (is_taken || is_home_due(copies)) => {
                 CopyRole::Replica
             }
             _ if !is_taken => CopyRole::First,
@@ -553,6 +552,14 @@ impl Entry {
             .filter(|used| used.group == group && self.is_lost(view));
         present.map(used_at).or(lost)
     }
+}
+
+/// Whether clients use the data of a host that still appears as a replica. Their record can arrive
+/// before the one that makes it a home.
+fn is_home_due(copies: &Copies) -> bool {
+    let others = copies.all.iter().filter(|one| !one.local);
+    let mut replicas = others.filter(|one| one.copy.role == CopyRole::Replica);
+    replicas.any(|replica| copies.uses.iter().any(|one| one.used.host == replica.host))
 }
 
 fn used_at(home: &HostCopy) -> UsedGroup {
