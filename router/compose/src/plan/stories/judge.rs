@@ -133,8 +133,9 @@ impl Judge {
             self.permitted.insert(host);
         }
 
-        // A home's data can end another home of which nothing is left.
-        if self.permitted.contains(&host) && world.hosts[host].data.is_some() {
+        // A home's data ends another one of which nothing is left, unless clients have used both.
+        let is_apart = self.is_divided || !self.wanted.contains(&host);
+        if is_apart && self.permitted.contains(&host) && world.hosts[host].data.is_some() {
             self.wanted.retain(|at| !is_vacant(world, *at));
         }
     }
