@@ -146,9 +146,13 @@ impl Step {
         self.copies.homes().filter(|one| !one.local)
     }
 
+    fn stopped_home(&self) -> Option<&HostCopy> {
+        self.own_home().filter(|own| !own.is_active())
+    }
+
     /// Returns the running copies that a user has started while this host's was stopped.
     fn later_homes(&self) -> impl Iterator<Item = &HostCopy> {
-        let own = self.own_home().filter(|own| !own.is_active());
+        let own = self.stopped_home();
         self.other_homes().filter(move |one| {
             one.is_active() && own.is_some_and(|own| one.copy.rank > own.copy.rank)
         })
@@ -157,12 +161,11 @@ impl Step {
     /// Whether this host's copy is stopped while another one runs in its place: a later one, or
     /// for a replica any permitted one.
     fn is_superseded(&self) -> bool {
-        let Some(own) = self.own_home().filter(|own| !own.is_active()) else {
-            return false;
-        };
+        let is_replica = |own: &HostCopy| !own.copy.is_primary();
         let is_substitute = |one: &HostCopy| one.is_active() && self.allows(&one.node);
         self.later_homes().next().is_some()
-            || (!own.copy.is_primary() && self.other_homes().any(is_substitute))
+            || (self.stopped_home().is_some_and(is_replica)
+                && self.other_homes().any(is_substitute))
     }
 
     /// Returns this host's home under a former name, unless the service has other data by now.
