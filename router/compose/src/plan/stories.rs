@@ -14,7 +14,7 @@ use proptest::sample::select;
 
 use super::tests::up;
 use crate::arguments::StartKind;
-use file::{File, Mount, SUBJECTS};
+use file::{File, Mount, PROJECT, SUBJECTS};
 use judge::Judge;
 use world::{HOSTS, World};
 
@@ -128,6 +128,14 @@ impl Story {
             judge: Judge::default(),
             file,
         }
+    }
+
+    fn play(file: File, acts: &[(usize, Act)]) -> Self {
+        let mut story = Self::new(file);
+        for &(host, act) in acts {
+            story.act(host, act);
+        }
+        story
     }
 
     fn settle(&mut self) {
@@ -458,10 +466,7 @@ fn run_stories(count: u32) {
 
 /// Plays these acts, after which the clients of all hosts must reach the copy on `home`.
 fn assert_all_use(home: usize, file: File, acts: &[(usize, Act)]) {
-    let mut story = Story::new(file);
-    for &(host, act) in acts {
-        story.act(host, act);
-    }
+    let story = Story::play(file, acts);
     for host in 0..HOSTS {
         assert_eq!(story.world.servers_of(host), [home].into(), "host {host}");
     }
@@ -540,9 +545,25 @@ fn replica_does_not_succeed_a_home_that_has_yielded_to_data() {
 }
 
 #[test]
+fn client_on_a_dead_host_keeps_no_replica_from_becoming_the_home() {
+    let acts = [
+        (1, Act::Up(Names::None, Outcome::Started)),
+        (2, Act::Up(Names::None, Outcome::Started)),
+        (3, Act::Up(Names::None, Outcome::Started)),
+        (1, Act::AddMount(Mount::Volume)),
+        (3, Act::SwitchOff),
+        (1, Act::DownWithVolumes),
+    ];
+    let story = Story::play(File::with(Mount::None), &acts);
+
+    let copies = &story.world.view(2).copies_of(PROJECT)[story.file.subject];
+    assert!(!copies.uses.is_empty());
+    assert!(copies.own().unwrap().copy.is_primary(), "{copies:?}");
+}
+
+#[test]
 fn only_copy_keeps_its_clients_when_a_named_home_returns() {
-    let mut story = Story::new(File::with(Mount::None));
-    for (host, act) in [
+    let acts = [
         (2, Act::Up(Names::None, Outcome::Started)),
         (0, Act::Up(Names::Subject, Outcome::Started)),
         (2, Act::Down),
@@ -550,9 +571,8 @@ fn only_copy_keeps_its_clients_when_a_named_home_returns() {
         (1, Act::Up(Names::None, Outcome::Started)),
         (0, Act::Down),
         (1, Act::AddMount(Mount::OfImage)),
-    ] {
-        story.act(host, act);
-    }
+    ];
+    let mut story = Story::play(File::with(Mount::None), &acts);
 
     let (_, warnings) = story.world.up(0, &story.file.model(), "");
     assert!(warnings.contains("clients use both"), "{warnings}");
