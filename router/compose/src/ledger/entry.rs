@@ -343,9 +343,7 @@ impl Entry {
             }
             // Its data is empty or stale, whatever has become of the home.
             Some(CopyRole::Spare) if has_data => CopyRole::Spare,
-            Some(CopyRole::Replica) if !has_data && (is_taken || is_home_due(copies)) => {
-                CopyRole::Replica
-            }
+            Some(role) if !has_data && (is_taken || is_home_due(copies)) => role,
             _ if !is_taken => CopyRole::First,
             _ => CopyRole::Spare,
         }
@@ -554,12 +552,12 @@ impl Entry {
     }
 }
 
-/// Whether clients use the data of a host that still appears as a replica. Their record can arrive
-/// before the one that makes it a home.
+/// Whether clients use the data of a host that still appears as a further copy without data. Their
+/// record can arrive before the one that makes it a home.
 fn is_home_due(copies: &Copies) -> bool {
     let others = copies.all.iter().filter(|one| !one.local);
-    let mut replicas = others.filter(|one| one.copy.role == CopyRole::Replica);
-    replicas.any(|replica| copies.uses.iter().any(|one| one.used.host == replica.host))
+    let mut further = others.filter(|one| !one.copy.is_primary() && !one.copy.has_data);
+    further.any(|copy| copies.uses.iter().any(|one| one.used.host == copy.host))
 }
 
 fn used_at(home: &HostCopy) -> UsedGroup {

@@ -545,6 +545,28 @@ fn replica_does_not_succeed_a_home_that_has_yielded_to_data() {
 }
 
 #[test]
+fn no_copy_succeeds_a_home_that_has_yielded_to_a_former_spare() {
+    for is_spare in [false, true] {
+        let mut story = Story::new(File::with(Mount::None));
+        let hold = Act::Up(Names::WebWithoutDependencies, Outcome::Started);
+        story.act(1, Act::Up(Names::None, Outcome::Started));
+        if is_spare {
+            story.act(2, hold);
+            story.act(2, Act::PlainUp);
+        } else {
+            story.act(2, Act::Up(Names::None, Outcome::Started));
+        }
+        story.act(0, hold);
+        story.act(0, Act::PlainUp);
+        story.act(1, Act::Down);
+
+        story.world.order = vec![1, 0, 2, 3];
+        story.act(0, Act::AddMount(Mount::OfImage));
+        assert_eq!(story.world.servers_of(2), [0].into(), "spare: {is_spare}");
+    }
+}
+
+#[test]
 fn client_on_a_dead_host_keeps_no_replica_from_becoming_the_home() {
     let acts = [
         (1, Act::Up(Names::None, Outcome::Started)),
