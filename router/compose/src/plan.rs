@@ -158,14 +158,16 @@ impl Step {
         })
     }
 
-    /// Whether this host's copy is stopped while another one runs in its place: a later one, or
-    /// for a replica any permitted one.
+    /// Whether this host's copy is stopped while another one runs in its place: a later one, or a
+    /// permitted one if no user has asked for both.
     fn is_superseded(&self) -> bool {
-        let is_replica = |own: &HostCopy| !own.copy.is_primary();
-        let is_substitute = |one: &HostCopy| one.is_active() && self.allows(&one.node);
-        self.later_homes().next().is_some()
-            || (self.stopped_home().is_some_and(is_replica)
-                && self.other_homes().any(is_substitute))
+        let is_substitute = |one: &HostCopy| {
+            let is_wanted_once = |own: &HostCopy| !own.copy.is_primary() || !one.copy.is_primary();
+            one.is_active()
+                && self.allows(&one.node)
+                && self.stopped_home().is_some_and(is_wanted_once)
+        };
+        self.later_homes().next().is_some() || self.other_homes().any(is_substitute)
     }
 
     /// Returns this host's home under a former name, unless the service has other data by now.
@@ -238,7 +240,7 @@ impl<'a> Request<'a> {
             let mut step = planner.step(name);
             let is_dispensable = match step.decision {
                 Decision::First | Decision::Replica | Decision::Spare => true,
-                Decision::AtHome => !step.has_data && step.is_superseded(),
+                Decision::AtHome => !step.has_data && step.stopped_home().is_some(),
                 _ => false,
             };
             if is_dispensable && !self.is_named && absent_companion(model, name, &steps).is_some() {

@@ -437,6 +437,22 @@ fn moved_scheduler_does_not_start_again_on_its_former_host() {
     assert_eq!(world.up(0, &model, "").0, "web");
 }
 
+#[test]
+fn sidecar_of_a_moved_scheduler_keeps_no_other_service_from_starting() {
+    let model = model(json!({
+        "cron": {"deploy": {"replicas": 1}},
+        "tunnel": {"depends_on": {"cron": {}}, "network_mode": "service:cron"},
+        "db": {"volumes": volume()},
+    }));
+    let mut world = World::new();
+    assert_eq!(world.up(0, &model, "").0, "cron db tunnel");
+    world.hosts[0].stop();
+    world.settle();
+
+    world.up(1, &model, "cron");
+    assert_eq!(world.up(0, &model, "").0, "db");
+}
+
 /// Runs the file on both sides of a split that then heals. Returns the host whose copy of cron has
 /// stayed the first, and the one whose copy has become a replica.
 fn doubled_by_split(model: &Model) -> (World, usize, usize) {
@@ -464,13 +480,14 @@ fn second_scheduler_of_a_split_does_not_start_again() {
     world.hosts[first].stop();
     world.settle();
     assert_eq!(world.up(replica, &model, "").0, "cron");
+    assert_eq!(world.up(first, &model, "").0, "");
 }
 
 #[test]
 fn sidecar_of_a_second_scheduler_keeps_no_other_service_from_starting() {
     let mut file = json!({
         "cron": {"deploy": {"replicas": 1}},
-        "vpn": {"depends_on": {"cron": {}}, "network_mode": "service:cron"},
+        "tunnel": {"depends_on": {"cron": {}}, "network_mode": "service:cron"},
     });
     let (mut world, _, replica) = doubled_by_split(&model(file.clone()));
     file["db"] = json!({"volumes": volume()});
