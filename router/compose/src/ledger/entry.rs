@@ -275,7 +275,8 @@ impl Entry {
         let is_contested = copies
             .other_primaries()
             .any(|one| one.copy.state != CopyState::Planned)
-            || copies.is_lost();
+            || copies.is_lost()
+            || is_home_due(copies);
         let is_rejoining =
             |claimed: &ServiceCopy| self.primary().is_some_and(|own| own.group != claimed.group);
         // A copy that never ran replaces nothing.
@@ -364,14 +365,13 @@ impl Entry {
         let is_twin = |copy: &ServiceCopy| {
             own.role == CopyRole::First && copy.role == CopyRole::First && copy.group != own.group
         };
-        // A stopped group without data would only keep clients from the other one's.
+        // A stopped group without data would only keep clients from the running one.
         let mut group = others.clone().filter(|one| one.copy.group == own.group);
         let is_idle =
             own.state == CopyState::Stopped && !own.has_data && !group.any(|one| one.copy.has_data);
         let precedes = |twin: &HostCopy| {
             let is_higher = twin.copy.state.is_active() && Group::of(&twin.copy) > Group::of(own);
-            let serves_data = twin.is_active() && twin.copy.has_data;
-            is_twin(&twin.copy) && ((joins_all && is_higher) || (is_idle && serves_data))
+            is_twin(&twin.copy) && ((joins_all && is_higher) || (is_idle && twin.is_active()))
         };
         if others.clone().any(precedes) {
             own.role = CopyRole::Replica;
@@ -552,12 +552,14 @@ impl Entry {
     }
 }
 
-/// Whether clients use the data of a host that still appears as a further copy without data. Their
-/// record can arrive before the one that makes it a home.
+/// Whether clients use a copy that still appears as planned, or as a further one without data.
+/// Their record, and that of the home that has made room, can arrive before the new home's.
 fn is_home_due(copies: &Copies) -> bool {
     let others = copies.all.iter().filter(|one| !one.local);
-    let mut further = others.filter(|one| !one.copy.is_primary() && !one.copy.has_data);
-    further.any(|copy| copies.uses.iter().any(|one| one.used.host == copy.host))
+    let mut coming = others.filter(|HostCopy { copy, .. }| {
+        copy.state == CopyState::Planned || (!copy.is_primary() && !copy.has_data)
+    });
+    coming.any(|copy| copies.uses.iter().any(|one| one.used.host == copy.host))
 }
 
 fn used_at(home: &HostCopy) -> UsedGroup {

@@ -567,6 +567,35 @@ fn no_copy_succeeds_a_home_that_has_yielded_to_a_former_spare() {
 }
 
 #[test]
+fn copy_that_never_ran_does_not_succeed_a_home_that_has_moved() {
+    let acts = [
+        (2, Act::Up(Names::None, Outcome::Started)),
+        (2, Act::Stop),
+        (0, Act::Up(Names::Subject, Outcome::Created)),
+        (3, Act::Up(Names::Subject, Outcome::Created)),
+    ];
+    let mut story = Story::play(File::with(Mount::Volume), &acts);
+
+    // h3 hears that h2 is no home before it hears that h0 is one.
+    story.world.order = vec![1, 2, 0, 3];
+    story.act(0, Act::Up(Names::None, Outcome::Started));
+    assert_eq!(story.world.servers_of(3), [0].into());
+}
+
+#[test]
+fn stopped_replica_becomes_no_home_beside_a_running_one() {
+    let acts = [
+        (0, Act::Up(Names::None, Outcome::Started)),
+        (1, Act::Up(Names::None, Outcome::Started)),
+        (2, Act::Up(Names::None, Outcome::Created)),
+        (0, Act::DownWithVolumes),
+        (2, Act::AddMount(Mount::OfImage)),
+        (1, Act::Up(Names::None, Outcome::Started)),
+    ];
+    assert_all_use(1, File::with(Mount::None), &acts);
+}
+
+#[test]
 fn client_on_a_dead_host_keeps_no_replica_from_becoming_the_home() {
     let acts = [
         (1, Act::Up(Names::None, Outcome::Started)),
