@@ -60,7 +60,7 @@ pub(crate) fn is_global(service: &Service) -> bool {
 }
 
 /// Whether the file asks for one container in the whole cluster.
-pub(crate) fn is_single(service: &Service) -> bool {
+pub fn is_single(service: &Service) -> bool {
     service.source["deploy"]["replicas"] == 1
 }
 

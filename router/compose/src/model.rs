@@ -306,7 +306,7 @@ impl Network {
 impl Service {
     /// Returns the services whose containers must be on the same host, because it shares their
     /// namespaces or volumes.
-    pub(crate) fn companions(&self) -> impl Iterator<Item = &str> {
+    pub fn companions(&self) -> impl Iterator<Item = &str> {
         let modes = [&self.network_mode, &self.ipc, &self.pid]
             .into_iter()
             .flatten();

@@ -150,24 +150,46 @@ impl Step {
         self.own_home().filter(|own| !own.is_active())
     }
 
-    /// Returns the running copies that a user has started while this host's was stopped.
+    /// Returns the homes that a user has started while this host's was stopped.
     fn later_homes(&self) -> impl Iterator<Item = &HostCopy> {
         let own = self.stopped_home();
         self.other_homes().filter(move |one| {
-            one.is_active() && own.is_some_and(|own| one.copy.rank > own.copy.rank)
+            one.copy.state != CopyState::Planned
+                && own.is_some_and(|own| one.copy.rank > own.copy.rank)
         })
     }
 
-    /// Whether this host's copy is stopped while another one runs in its place: a later one, or a
-    /// permitted one if no user has asked for both.
+    /// Whether this host's copy is stopped, and another one has its place: a later home, or a
+    /// running copy if no user has asked for both.
     fn is_superseded(&self) -> bool {
+        let is_successor = |one: &HostCopy| one.is_active() || self.allows(&one.node);
         let is_substitute = |one: &HostCopy| {
             let is_wanted_once = |own: &HostCopy| !own.copy.is_primary() || !one.copy.is_primary();
             one.is_active()
                 && self.allows(&one.node)
                 && self.stopped_home().is_some_and(is_wanted_once)
         };
-        self.later_homes().next().is_some() || self.other_homes().any(is_substitute)
+        self.later_homes().any(is_successor) || self.other_homes().any(is_substitute)
+    }
+
+    /// Returns the decision for a service that shares namespaces or volumes with others.
+    fn beside_companions(&self, are_here: bool, is_named: bool) -> Decision {
+        let is_dispensable = match self.decision {
+            Decision::First | Decision::Replica | Decision::Spare => true,
+            Decision::AtHome => !self.has_data && self.stopped_home().is_some(),
+            _ => false,
+        };
+        let is_left_behind = self.decision == Decision::Elsewhere
+            && !self.has_data
+            && self.other_homes().all(|one| one.copy.is_stopped());
+
+        if is_dispensable && !are_here && !is_named {
+            Decision::Separated
+        } else if is_left_behind && are_here {
+            Decision::Replica
+        } else {
+            self.decision
+        }
     }
 
     /// Returns this host's home under a former name, unless the service has other data by now.
@@ -238,13 +260,9 @@ impl<'a> Request<'a> {
         // Compose lists a service's companions among its dependencies, so they are decided first.
         for name in model.closure(model.services.keys(), &|_| false) {
             let mut step = planner.step(name);
-            let is_dispensable = match step.decision {
-                Decision::First | Decision::Replica | Decision::Spare => true,
-                Decision::AtHome => !step.has_data && step.stopped_home().is_some(),
-                _ => false,
-            };
-            if is_dispensable && !self.is_named && absent_companion(model, name, &steps).is_some() {
-                step.decision = Decision::Separated;
+            if model.services[name].companions().next().is_some() {
+                let are_here = absent_companion(model, name, &steps).is_none();
+                step.decision = step.beside_companions(are_here, self.is_named);
             }
             steps.insert(name, step);
         }

@@ -68,6 +68,12 @@ pub fn paused_text(service: &str, hosts: &str) -> String {
     )
 }
 
+/// Describes a stopped copy that starts beside the one that has taken its place.
+pub fn doubled_text(service: &str, hosts: &str) -> String {
+    let remove = removing(service);
+    format!("{service} starts here again, and also runs on {hosts}; to remove it here: {remove}")
+}
+
 /// Describes the problem and its remedies.
 pub fn split_text(split: &SplitVolume) -> String {
     let SplitVolume {

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use weft_client::{Client, routes};
 use weft_compose::arguments::Arguments;
+use weft_compose::constraints::is_single;
 use weft_compose::model::{Condition, Model, Port};
 use weft_compose::rows::{local_row, rows_of};
-use weft_compose::warning::paused_text;
+use weft_compose::warning::{doubled_text, paused_text};
 use weft_model::command;
 use weft_model::compose::ProjectState;
 use weft_model::objects::ServiceState;
@@ -50,7 +51,6 @@ pub(super) fn report(
         }
     }
     if arguments.command[0] == "restart"
-        && !arguments.has(&["--no-deps"])
         && let Ok(Ok(model)) = compose.model(&arguments.operands)
     {
         let named = &arguments.operands;
@@ -59,7 +59,10 @@ pub(super) fn report(
             .keys()
             .filter(|name| is_here(&state, name) && (named.is_empty() || named.contains(name)))
             .collect();
-        notes.extend(missed_restarts(&model, &state, &restarted));
+        warn_of_second_singles(&model, &state, &restarted);
+        if !arguments.has(&["--no-deps"]) {
+            notes.extend(missed_restarts(&model, &state, &restarted));
+        }
     }
     for note in notes {
         eprintln!("weft: note: {note}");
@@ -123,6 +126,21 @@ fn unaffected(arguments: &Arguments, state: &ProjectState) -> Vec<String> {
     notes.collect()
 }
 
+/// Warns if one of these services has `replicas: 1`, and is about to start beside another host's.
+pub(super) fn warn_of_second_singles(model: &Model, state: &ProjectState, started: &[&String]) {
+    for &name in started {
+        let is_stopped = local_row(state, name).is_some_and(|row| !row.state.is_running());
+        let running = rows_of(state, name).filter(|row| !row.local && row.state.is_running());
+        let hosts: Vec<&str> = running.map(|row| row.node.as_str()).collect();
+        if is_single(&model.services[name]) && is_stopped && !hosts.is_empty() {
+            eprintln!(
+                "weft: warning: {}",
+                doubled_text(name, &hosts.join(" and "))
+            );
+        }
+    }
+}
+
 /// Returns a note for each `restart: true` between one of these services and another host's.
 pub(super) fn missed_restarts(
     model: &Model,
@@ -130,10 +148,12 @@ pub(super) fn missed_restarts(
     here: &[&String],
 ) -> Vec<String> {
     let mut notes = Vec::new();
-    for name in model.services.keys() {
+    for (name, service) in &model.services {
+        // A sidecar depends only on the companion on its own host.
+        let is_companion = |needed: &str| service.companions().any(|one| one == needed);
         for (needed, _) in model
             .dependencies(name)
-            .filter(|(_, dependency)| dependency.restart)
+            .filter(|(needed, dependency)| dependency.restart && !is_companion(needed))
         {
             if here.contains(&needed)
                 && let Some(hosts) = other_hosts(state, name)

@@ -13,7 +13,7 @@ use super::{Decision, Plan, Planner, Step};
 use crate::constraints::is_global;
 use crate::definitions::{Difference, definitions};
 use crate::storage::is_on_file_servers;
-use crate::warning::{joined, paused_text, removing, split_text, starting};
+use crate::warning::{doubled_text, joined, paused_text, removing, split_text, starting};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Concern {
@@ -315,7 +315,8 @@ fn of_place(planner: &Planner<'_>, step: &Step) -> Option<(Kind, String)> {
         return Some((Kind::Misplaced, String::new()));
     }
 
-    let hosts = joined(step.later_homes().map(|one| &one.node));
+    let running = step.later_homes().filter(|one| one.is_active());
+    let hosts = joined(running.map(|one| &one.node));
     (step.decision.starts_here() && !hosts.is_empty()).then_some((Kind::Doubled, hosts))
 }
 
@@ -414,9 +415,7 @@ impl Kind {
                     "the constraints of {service} exclude this host; to remove it here: {remove}"
                 )
             }
-            Self::Doubled => format!(
-                "{service} starts here again, and also runs on {hosts}; to remove it here: {remove}"
-            ),
+            Self::Doubled => doubled_text(service, hosts),
             Self::Unplaceable => format!("no host meets all constraints of {service}"),
         }
     }

@@ -435,10 +435,21 @@ fn moved_scheduler_does_not_start_again_on_its_former_host() {
 
     world.up(1, &model, "cron");
     assert_eq!(world.up(0, &model, "").0, "web");
+
+    world.down(0);
+    world.down(1);
+    world.settle();
+    assert_eq!(world.up(0, &model, "").0, "web");
+    assert_eq!(world.up(1, &model, "").0, "cron");
+
+    world.down(1);
+    world.settle();
+    world.up(0, &model, "cron");
+    assert_eq!(world.up(1, &model, "").0, "");
 }
 
 #[test]
-fn sidecar_of_a_moved_scheduler_keeps_no_other_service_from_starting() {
+fn sidecar_follows_a_moved_scheduler() {
     let model = model(json!({
         "cron": {"deploy": {"replicas": 1}},
         "tunnel": {"depends_on": {"cron": {}}, "network_mode": "service:cron"},
@@ -450,7 +461,10 @@ fn sidecar_of_a_moved_scheduler_keeps_no_other_service_from_starting() {
     world.settle();
 
     world.up(1, &model, "cron");
-    assert_eq!(world.up(0, &model, "").0, "db");
+    for _ in 0..2 {
+        assert_eq!(world.up(0, &model, "").0, "db");
+        assert_eq!(world.up(1, &model, "").0, "cron tunnel");
+    }
 }
 
 /// Runs the file on both sides of a split that then heals. Returns the host whose copy of cron has

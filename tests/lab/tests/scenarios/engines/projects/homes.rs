@@ -191,6 +191,50 @@ fn removed_host_leaves_no_empty_database_behind() {
 }
 
 #[test]
+fn moved_scheduler_stays_single_and_its_sidecar_follows() {
+    let engines = two_hosts("homes-single");
+    let file = "services:
+      cron: { image: server, command: cron, deploy: { replicas: 1 } }
+      tunnel: { image: server, entrypoint: [sleep, '600'], stop_signal: KILL, network_mode: 'service:cron' }
+      web: { image: server, command: web }";
+    let [one, two] = &on_both(&engines, "jobs", file);
+    let running = |part: &Project| {
+        part.run("docker compose ps --services --status running | sort | xargs")
+            .ok()
+    };
+
+    one.run("weft compose up -d && weft compose stop").ok();
+    wait_for_row(&engines, two, "cron h1 exited");
+    let moved = two.run("weft compose up -d cron");
+    assert!(
+        moved.is_ok() && !moved.stderr.contains("restart"),
+        "{moved}"
+    );
+    wait_for_row(&engines, one, "cron h2 running");
+
+    two.run("weft compose up -d").ok();
+    wait_for_row(&engines, one, "tunnel h2 running");
+    one.run("weft compose up -d").ok();
+    assert_eq!([one, two].map(running), ["web", "cron tunnel"]);
+
+    for command in ["down", "up -d"] {
+        for part in [one, two] {
+            part.run(&format!("weft compose {command}")).ok();
+        }
+    }
+    assert_eq!([one, two].map(running), ["web", "cron tunnel"]);
+
+    // These commands start all containers that a host has.
+    wait_for_row(&engines, one, "cron h2 running");
+    one.run("docker compose create cron").ok();
+    for command in ["start", "restart"] {
+        let started = one.run(&format!("weft compose {command}"));
+        says(started, "cron starts here again, and also runs on h2");
+        one.run("weft compose stop cron").ok();
+    }
+}
+
+#[test]
 fn project_from_a_bridge_keeps_its_own_database() {
     let engines = two_hosts("homes-bridge");
     let [one, two] = &on_both(&engines, "shop", SHOP);
