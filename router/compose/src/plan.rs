@@ -160,9 +160,10 @@ impl Step {
     }
 
     /// Whether this host's copy is stopped, and another one has its place: a later home, or a
-    /// running copy if no user has asked for both.
-    fn is_superseded(&self) -> bool {
-        let is_successor = |one: &HostCopy| one.is_active() || self.allows(&one.node);
+    /// running copy if no user has asked for both. A job that has ended keeps no place.
+    fn is_superseded(&self, is_job: bool) -> bool {
+        let is_successor =
+            |one: &HostCopy| one.is_active() || (!is_job && one.is_alive && self.allows(&one.node));
         let is_substitute = |one: &HostCopy| {
             let is_wanted_once = |own: &HostCopy| !own.copy.is_primary() || !one.copy.is_primary();
             one.is_active()
@@ -172,16 +173,25 @@ impl Step {
         self.later_homes().any(is_successor) || self.other_homes().any(is_substitute)
     }
 
-    /// Returns the decision for a service that shares namespaces or volumes with others.
-    fn beside_companions(&self, are_here: bool, is_named: bool) -> Decision {
+    /// Whether this host's home has replaced all others.
+    fn has_moved_here(&self) -> bool {
+        self.own_home().is_some_and(|own| {
+            self.other_homes()
+                .all(|one| one.copy.is_stopped() && one.copy.rank < own.copy.rank)
+        })
+    }
+
+    /// Returns the decision for a service that shares namespaces or volumes with these.
+    fn beside(&self, companions: &[&Self], is_named: bool) -> Decision {
+        let are_here = companions.iter().all(|one| one.decision.starts_here());
         let is_dispensable = match self.decision {
             Decision::First | Decision::Replica | Decision::Spare => true,
-            Decision::AtHome => !self.has_data && self.stopped_home().is_some(),
+            Decision::AtHome => !self.has_data,
             _ => false,
         };
         let is_left_behind = self.decision == Decision::Elsewhere
             && !self.has_data
-            && self.other_homes().all(|one| one.copy.is_stopped());
+            && companions.iter().any(|one| one.has_moved_here());
 
         if is_dispensable && !are_here && !is_named {
             Decision::Separated
@@ -260,10 +270,11 @@ impl<'a> Request<'a> {
         // Compose lists a service's companions among its dependencies, so they are decided first.
         for name in model.closure(model.services.keys(), &|_| false) {
             let mut step = planner.step(name);
-            if model.services[name].companions().next().is_some() {
-                let are_here = absent_companion(model, name, &steps).is_none();
-                step.decision = step.beside_companions(are_here, self.is_named);
-            }
+            let companions = model.services[name].companions();
+            let companions: Vec<&Step> = companions
+                .filter_map(|one| steps.get(&one.to_owned()))
+                .collect();
+            step.decision = step.beside(&companions, self.is_named);
             steps.insert(name, step);
         }
 
@@ -480,7 +491,11 @@ impl<'a> Planner<'a> {
             }
             // A constraint moves a service of which nothing is left here.
             Some(own) if own.copy.is_vacant() && !self.is_allowed_here(&step) => Decision::Excluded,
-            Some(_) if is_single(service) && !step.has_data && step.is_superseded() => {
+            Some(_)
+                if is_single(service)
+                    && !step.has_data
+                    && step.is_superseded(self.model.is_job(name)) =>
+            {
                 Decision::Elsewhere
             }
             Some(_) => Decision::AtHome,

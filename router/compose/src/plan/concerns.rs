@@ -72,6 +72,8 @@ pub enum Kind {
     Misplaced,
     /// A user has started it there since it was started here, and now it starts here again.
     Doubled,
+    /// A user has moved it there from here, and it is stopped.
+    MovedAway,
     /// No host meets its constraints.
     Unplaceable,
 }
@@ -316,8 +318,15 @@ fn of_place(planner: &Planner<'_>, step: &Step) -> Option<(Kind, String)> {
     }
 
     let running = step.later_homes().filter(|one| one.is_active());
-    let hosts = joined(running.map(|one| &one.node));
-    (step.decision.starts_here() && !hosts.is_empty()).then_some((Kind::Doubled, hosts))
+    let (kind, hosts) = match step.decision {
+        Decision::Elsewhere if !step.other_homes().any(HostCopy::is_active) => (
+            Kind::MovedAway,
+            joined(step.later_homes().map(|one| &one.node)),
+        ),
+        decision if decision.starts_here() => (Kind::Doubled, joined(running.map(|one| &one.node))),
+        _ => return None,
+    };
+    (!hosts.is_empty()).then_some((kind, hosts))
 }
 
 impl fmt::Display for Concern {
@@ -416,6 +425,9 @@ impl Kind {
                 )
             }
             Self::Doubled => doubled_text(service, hosts),
+            Self::MovedAway => format!(
+                "{service} has moved to {hosts}, where it is stopped; to move it back, run here: {up}"
+            ),
             Self::Unplaceable => format!("no host meets all constraints of {service}"),
         }
     }

@@ -439,13 +439,33 @@ fn moved_scheduler_does_not_start_again_on_its_former_host() {
     world.down(0);
     world.down(1);
     world.settle();
-    assert_eq!(world.up(0, &model, "").0, "web");
+    let (started, warned) = world.up(0, &model, "");
+    assert_eq!(started, "web");
+    assert!(warned.contains("cron has moved to h1"), "{warned}");
     assert_eq!(world.up(1, &model, "").0, "cron");
 
     world.down(1);
     world.settle();
     world.up(0, &model, "cron");
     assert_eq!(world.up(1, &model, "").0, "");
+
+    world.hosts[0].is_off = true;
+    assert_eq!(world.up(1, &model, "").0, "cron");
+}
+
+#[test]
+fn job_still_runs_at_home_after_a_run_on_another_host() {
+    let model = model(json!({
+        "migrate": {"deploy": {"replicas": 1}},
+        "web": {"depends_on": {"migrate": {"condition": "service_completed_successfully"}}},
+    }));
+    let mut world = World::new();
+    for (host, named) in [(0, ""), (1, "migrate")] {
+        world.up(host, &model, named);
+        world.hosts[host].stop();
+        world.settle();
+    }
+    assert_eq!(world.up(0, &model, "").0, "migrate web");
 }
 
 #[test]
@@ -458,6 +478,8 @@ fn sidecar_follows_a_moved_scheduler() {
     let mut world = World::new();
     assert_eq!(world.up(0, &model, "").0, "cron db tunnel");
     world.hosts[0].stop();
+    // `stop cron` leaves it running.
+    world.resume(0, "tunnel");
     world.settle();
 
     world.up(1, &model, "cron");
@@ -465,6 +487,21 @@ fn sidecar_follows_a_moved_scheduler() {
         assert_eq!(world.up(0, &model, "").0, "db");
         assert_eq!(world.up(1, &model, "").0, "cron tunnel");
     }
+}
+
+#[test]
+fn stopped_sidecar_does_not_start_beside_a_further_copy() {
+    let model = model(json!({
+        "app": {},
+        "tunnel": {"depends_on": {"app": {}}, "network_mode": "service:app"},
+    }));
+    let mut world = World::new();
+    world.up(0, &model, "");
+    world.up(1, &model, "app");
+
+    world.hosts[0].stop();
+    world.settle();
+    assert_eq!(world.up(1, &model, "").0, "app");
 }
 
 /// Runs the file on both sides of a split that then heals. Returns the host whose copy of cron has
