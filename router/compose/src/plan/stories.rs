@@ -5,6 +5,7 @@
 mod examples;
 mod file;
 mod judge;
+mod schedulers;
 mod world;
 
 use std::cell::Cell;

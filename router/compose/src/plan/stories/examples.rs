@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::file::{Mount, PROJECT, model};
+use super::file::{Mount, model};
 use super::world::World;
 use crate::model::Model;
 use crate::plan::{Concern, Refusal};
 use crate::warning;
 
-fn volume() -> Value {
+pub(super) fn volume() -> Value {
     json!([{"type": "volume", "source": "data"}])
 }
 
-fn on(constraint: &str) -> Value {
+pub(super) fn on(constraint: &str) -> Value {
     json!({"placement": {"constraints": [format!("node.hostname {constraint}")]}})
 }
 
@@ -423,143 +423,6 @@ fn service_that_shares_a_directory_with_a_dropped_one_is_not_its_new_name() {
     assert_eq!(world.up(0, &dropped, "").0, "cron");
     let added = model(json!({"web": logs, "search": logs}));
     assert_eq!(world.up(1, &added, "").0, "search web");
-}
-
-#[test]
-fn moved_scheduler_does_not_start_again_on_its_former_host() {
-    let model = model(json!({"cron": {"deploy": {"replicas": 1}}, "web": {}}));
-    let mut world = World::new();
-    world.up(0, &model, "");
-    world.hosts[0].stop();
-    world.settle();
-
-    world.up(1, &model, "cron");
-    assert_eq!(world.up(0, &model, "").0, "web");
-
-    world.down(0);
-    world.down(1);
-    world.settle();
-    let (started, warned) = world.up(0, &model, "");
-    assert_eq!(started, "web");
-    assert!(warned.contains("cron has moved to h1"), "{warned}");
-    assert_eq!(world.up(1, &model, "").0, "cron");
-
-    world.down(1);
-    world.settle();
-    world.up(0, &model, "cron");
-    assert_eq!(world.up(1, &model, "").0, "");
-
-    world.hosts[0].is_off = true;
-    assert_eq!(world.up(1, &model, "").0, "cron");
-}
-
-#[test]
-fn job_still_runs_at_home_after_a_run_on_another_host() {
-    let model = model(json!({
-        "migrate": {"deploy": {"replicas": 1}},
-        "web": {"depends_on": {"migrate": {"condition": "service_completed_successfully"}}},
-    }));
-    let mut world = World::new();
-    for (host, named) in [(0, ""), (1, "migrate")] {
-        world.up(host, &model, named);
-        world.hosts[host].stop();
-        world.settle();
-    }
-    assert_eq!(world.up(0, &model, "").0, "migrate web");
-}
-
-#[test]
-fn sidecar_follows_a_moved_scheduler() {
-    let model = model(json!({
-        "cron": {"deploy": {"replicas": 1}},
-        "tunnel": {"depends_on": {"cron": {}}, "network_mode": "service:cron"},
-        "db": {"volumes": volume()},
-    }));
-    let mut world = World::new();
-    assert_eq!(world.up(0, &model, "").0, "cron db tunnel");
-    world.hosts[0].stop();
-    // `stop cron` leaves it running.
-    world.resume(0, "tunnel");
-    world.settle();
-
-    world.up(1, &model, "cron");
-    for _ in 0..2 {
-        assert_eq!(world.up(0, &model, "").0, "db");
-        assert_eq!(world.up(1, &model, "").0, "cron tunnel");
-    }
-}
-
-#[test]
-fn stopped_sidecar_does_not_start_beside_a_further_copy() {
-    let model = model(json!({
-        "app": {},
-        "tunnel": {"depends_on": {"app": {}}, "network_mode": "service:app"},
-    }));
-    let mut world = World::new();
-    world.up(0, &model, "");
-    world.up(1, &model, "app");
-
-    world.hosts[0].stop();
-    world.settle();
-    assert_eq!(world.up(1, &model, "").0, "app");
-}
-
-/// Runs the file on both sides of a split that then heals. Returns the host whose copy of cron has
-/// stayed the first, and the one whose copy has become a replica.
-fn doubled_by_split(model: &Model) -> (World, usize, usize) {
-    let mut world = World::new();
-    world.hosts[1].side = 1;
-    world.up(0, model, "");
-    world.up(1, model, "");
-    world.hosts[1].side = 0;
-    world.settle();
-
-    let copies = world.view(0).copies_of(PROJECT);
-    let replica = usize::from(copies["cron"].own().unwrap().copy.is_primary());
-    (world, 1 - replica, replica)
-}
-
-#[test]
-fn second_scheduler_of_a_split_does_not_start_again() {
-    let model = model(json!({"cron": {"deploy": {"replicas": 1}}}));
-    let (mut world, first, replica) = doubled_by_split(&model);
-    world.hosts[replica].stop();
-    world.settle();
-    assert_eq!(world.up(replica, &model, "").0, "");
-
-    // It is still a copy, which the user can start in place of the other one.
-    world.hosts[first].stop();
-    world.settle();
-    assert_eq!(world.up(replica, &model, "").0, "cron");
-    assert_eq!(world.up(first, &model, "").0, "");
-}
-
-#[test]
-fn sidecar_of_a_second_scheduler_keeps_no_other_service_from_starting() {
-    let mut file = json!({
-        "cron": {"deploy": {"replicas": 1}},
-        "tunnel": {"depends_on": {"cron": {}}, "network_mode": "service:cron"},
-    });
-    let (mut world, _, replica) = doubled_by_split(&model(file.clone()));
-    file["db"] = json!({"volumes": volume()});
-    let model = model(file);
-    world.up(replica, &model, "db");
-
-    world.hosts[replica].stop();
-    world.settle();
-    assert_eq!(world.up(replica, &model, "").0, "db");
-}
-
-#[test]
-fn excluded_scheduler_does_not_replace_the_permitted_one() {
-    let (mut world, _, replica) = doubled_by_split(&model(json!({"cron": {}})));
-    let mut deploy = on(&format!("== h{replica}"));
-    deploy["replicas"] = json!(1);
-    let pinned = model(json!({"cron": {"deploy": deploy}}));
-
-    world.hosts[replica].stop();
-    world.settle();
-    assert_eq!(world.up(replica, &pinned, "").0, "cron");
 }
 
 #[test]
