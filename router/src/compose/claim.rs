@@ -41,15 +41,14 @@ impl<'a> Claimant<'a> {
 
         let mut shown = Vec::new();
         for attempt in 0..MAX_ATTEMPTS {
+            // An answer that arrives after the delay can still tell the state before it.
+            let is_early = began.elapsed() < ANNOUNCEMENT_DELAY;
             let state = project_state(self.client, &self.model.name)?;
             if attempt == 0 {
                 self.note_constraints(request, &state);
             }
             let plan = request.plan(self.model, &state)?;
-            if state.has_other_hosts
-                && began.elapsed() < ANNOUNCEMENT_DELAY
-                && self.adds_dependency(&plan)
-            {
+            if is_early && state.has_other_hosts && self.adds_dependency(&plan) {
                 std::thread::sleep(ANNOUNCEMENT_DELAY.saturating_sub(began.elapsed()));
                 continue;
             }

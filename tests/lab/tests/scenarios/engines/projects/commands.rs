@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use weft_lab::{Engine, Host};
+use weft_lab::{Engine, Host, Lab};
 
 use super::{Project, items, server_at, text, two_hosts};
 use crate::labels::words;
@@ -293,26 +293,55 @@ fn up_after(project: &Project, service: &str, meet: &str) {
     project.run(&format!("{up} {service}")).ok();
 }
 
+/// Starts db on one host and web on the other. Returns the longest time that the second host can
+/// have waited for the news of db.
+fn start_together(lab: &Lab, one: &Project, two: &Project) -> Duration {
+    let pipe = one.run("mkfifo pipe; realpath pipe").ok();
+    let met = two.dir.join("met");
+    let socket = two.host.socket().display().to_string();
+    let url = format!("http://weft/v1/compose/projects/{}", two.name);
+    let has_news = || {
+        let state = two.host.run(&["curl", "--unix-socket", &socket, &url]);
+        items(&state.json()["services"]).any(|row| row["local"] == false)
+    };
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| up_after(one, "db", &format!(": >{pipe}")));
+        scope.spawn(|| up_after(two, "web", &format!(": <{pipe} >met")));
+        lab.wait("both commands have read the file", 60, || met.exists());
+        lab.wait("h2 has heard of db", 60, has_news);
+        let began = met.metadata().unwrap().modified().unwrap();
+        began.elapsed().unwrap()
+    })
+}
+
 #[test]
 fn hosts_that_start_at_the_same_moment_get_one_network_and_one_database() {
     let engines = two_hosts("project-race");
-    for round in 0..5 {
-        let file = "services:
-          db: { image: server, command: db }
-          web: { image: server, command: web, depends_on: [db] }";
-        let [one, two] = &Project::on_both(&engines, &format!("race{round}"), file);
-        let pipe = one.run("mkfifo pipe; realpath pipe").ok();
-        std::thread::scope(|scope| {
-            scope.spawn(|| up_after(one, "db", &format!(": >{pipe}")));
-            up_after(two, "web", &format!(": <{pipe}"));
-        });
+    let lab = &engines.scene.lab;
+    let file = "services:
+      db: { image: server, command: db }
+      web: { image: server, command: web, depends_on: [db] }";
 
-        assert_eq!([one.services(), two.services()], ["db", "web"]);
-        engines
-            .scene
-            .lab
-            .wait("web finds db", 20, || two.finds("web", "db") == "db");
+    let (mut round, mut late_rounds) = (0, 0);
+    while round < 5 + late_rounds {
+        let [one, two] = &Project::on_both(&engines, &format!("race{round}"), file);
+        let delay = start_together(lab, one, two);
+
+        // weft waits that long for another host's command. A busy machine can delay it further.
+        if two.services() == "db web" && delay > Duration::from_millis(400) {
+            late_rounds += 1;
+            assert!(
+                late_rounds < 5,
+                "the news of db keeps coming late: {delay:?}"
+            );
+        } else {
+            let services = [one.services(), two.services()];
+            assert_eq!(services, ["db", "web"], "h2 knew of db after {delay:?}");
+        }
+        lab.wait("web finds db", 20, || two.finds("web", "db") == "db");
         assert_eq!(cluster_networks(&one.host), round + 2);
+        round += 1;
     }
     assert_eq!(engines.scene.h1.status()["warnings"], serde_json::json!([]));
 }
