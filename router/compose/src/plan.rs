@@ -173,12 +173,14 @@ impl Step {
         self.later_homes().any(is_successor) || self.other_homes().any(is_substitute)
     }
 
-    /// Whether this host's home has replaced all others.
+    /// Whether this host has replaced all other homes, by a user's command or by a constraint.
     fn has_moved_here(&self) -> bool {
-        self.own_home().is_some_and(|own| {
-            self.other_homes()
-                .all(|one| one.copy.is_stopped() && one.copy.rank < own.copy.rank)
-        })
+        let own = self.own_home();
+        let is_replaced = |one: &HostCopy| {
+            let is_earlier = own.is_some_and(|own| one.copy.rank < own.copy.rank);
+            (one.copy.is_stopped() || !one.is_alive) && (is_earlier || !self.allows(&one.node))
+        };
+        self.copies.homes().next().is_some() && self.other_homes().all(is_replaced)
     }
 
     /// Returns the decision for a service that shares namespaces or volumes with these.

@@ -72,8 +72,12 @@ pub enum Kind {
     Misplaced,
     /// A user has started it there since it was started here, and now it starts here again.
     Doubled,
+    /// Like `Doubled`, but they don't answer.
+    DoubledUnseen,
     /// A user has moved it there from here, and it is stopped.
     MovedAway,
+    /// It runs here, but the service whose namespace or volumes it shares belongs elsewhere.
+    LeftBehind,
     /// No host meets its constraints.
     Unplaceable,
 }
@@ -317,16 +321,27 @@ fn of_place(planner: &Planner<'_>, step: &Step) -> Option<(Kind, String)> {
         return Some((Kind::Misplaced, String::new()));
     }
 
-    let running = step.later_homes().filter(|one| one.is_active());
-    let (kind, hosts) = match step.decision {
-        Decision::Elsewhere if !step.other_homes().any(HostCopy::is_active) => (
-            Kind::MovedAway,
-            joined(step.later_homes().map(|one| &one.node)),
-        ),
-        decision if decision.starts_here() => (Kind::Doubled, joined(running.map(|one| &one.node))),
-        _ => return None,
+    if step.decision == Decision::Separated && step.own_home().is_some_and(HostCopy::is_active) {
+        return Some((Kind::LeftBehind, String::new()));
+    }
+    of_later_homes(step)
+}
+
+fn of_later_homes(step: &Step) -> Option<(Kind, String)> {
+    let about = |kind: Kind, is_meant: fn(&HostCopy) -> bool| {
+        let meant = step.later_homes().filter(|one| is_meant(one));
+        let hosts = joined(meant.map(|one| &one.node));
+        (!hosts.is_empty()).then_some((kind, hosts))
     };
-    (!hosts.is_empty()).then_some((kind, hosts))
+
+    match step.decision {
+        Decision::Elsewhere if !step.other_homes().any(HostCopy::is_active) => {
+            about(Kind::MovedAway, |_| true)
+        }
+        decision if decision.starts_here() => about(Kind::Doubled, HostCopy::is_active)
+            .or_else(|| about(Kind::DoubledUnseen, |one| one.copy.state.is_active())),
+        _ => None,
+    }
 }
 
 impl fmt::Display for Concern {
@@ -425,6 +440,14 @@ impl Kind {
                 )
             }
             Self::Doubled => doubled_text(service, hosts),
+            Self::DoubledUnseen => format!(
+                "{service} starts here again, and last ran on {hosts}, which does not answer; when \
+                 that host is back, remove one copy: {remove}"
+            ),
+            Self::LeftBehind => format!(
+                "{service} still runs here, but gets no updates, because it shares a namespace or \
+                 volumes with a service of another host; to remove it here: {remove}"
+            ),
             Self::MovedAway => format!(
                 "{service} has moved to {hosts}, where it is stopped; to move it back, run here: {up}"
             ),

@@ -32,7 +32,9 @@ fn moved_scheduler_does_not_start_again_on_its_former_host() {
     assert_eq!(world.up(1, &model, "").0, "");
 
     world.hosts[0].is_off = true;
-    assert_eq!(world.up(1, &model, "").0, "cron");
+    let (started, warned) = world.up(1, &model, "");
+    assert_eq!(started, "cron");
+    assert!(warned.contains("last ran on h0"), "{warned}");
 }
 
 #[test]
@@ -66,9 +68,62 @@ fn sidecar_follows_a_moved_scheduler() {
 
     world.up(1, &model, "cron");
     for _ in 0..2 {
-        assert_eq!(world.up(0, &model, "").0, "db");
+        let (started, warned) = world.up(0, &model, "");
+        assert_eq!(started, "db");
+        assert!(warned.contains("tunnel still runs here"), "{warned}");
         assert_eq!(world.up(1, &model, "").0, "cron tunnel");
     }
+}
+
+#[test]
+fn sidecar_follows_a_scheduler_away_from_a_dead_host() {
+    let model = model(json!({
+        "cron": {"deploy": {"replicas": 1}},
+        "tunnel": {"depends_on": {"cron": {}}, "network_mode": "service:cron"},
+    }));
+    let mut world = World::new();
+    world.up(0, &model, "");
+    world.hosts[0].is_off = true;
+    world.settle();
+
+    world.up(1, &model, "cron");
+    assert_eq!(world.up(1, &model, "").0, "cron tunnel");
+}
+
+#[test]
+fn sidecar_follows_a_changed_constraint() {
+    let with_app_on = |host: &str| {
+        model(json!({
+            "app": {"deploy": on(host)},
+            "tunnel": {"depends_on": {"app": {}}, "network_mode": "service:app"},
+            "web": {"deploy": on("== h1")},
+        }))
+    };
+    let mut world = World::new();
+    assert_eq!(world.up(0, &with_app_on("== h0"), "").0, "app tunnel");
+    assert_eq!(world.up(1, &with_app_on("== h0"), "").0, "web");
+    world.down(0);
+    world.settle();
+
+    for _ in 0..2 {
+        assert_eq!(world.up(0, &with_app_on("== h1"), "").0, "");
+        assert_eq!(world.up(1, &with_app_on("== h1"), "").0, "app tunnel web");
+    }
+}
+
+#[test]
+fn service_does_not_follow_a_new_companion_that_starts_on_another_host() {
+    let mut world = World::new();
+    let before = model(json!({"app": {}, "web": {}}));
+    world.up(0, &before, "app");
+    world.up(1, &before, "web");
+
+    let after = model(json!({
+        "app": {"depends_on": {"gateway": {}}, "network_mode": "service:gateway"},
+        "gateway": {},
+        "web": {},
+    }));
+    assert_eq!(world.up(1, &after, "").0, "gateway web");
 }
 
 #[test]

@@ -203,7 +203,7 @@ fn moved_scheduler_stays_single_and_its_sidecar_follows() {
             .ok()
     };
 
-    one.run("weft compose up -d && weft compose stop").ok();
+    one.run("weft compose up -d && weft compose stop cron").ok();
     wait_for_row(&engines, two, "cron h1 exited");
     let moved = two.run("weft compose up -d cron");
     assert!(
@@ -214,7 +214,9 @@ fn moved_scheduler_stays_single_and_its_sidecar_follows() {
 
     two.run("weft compose up -d").ok();
     wait_for_row(&engines, one, "tunnel h2 running");
-    one.run("weft compose up -d").ok();
+    says(one.run("weft compose up -d"), "tunnel still runs here");
+    one.run("weft compose stop tunnel && weft compose up -d")
+        .ok();
     assert_eq!([one, two].map(running), ["web", "cron tunnel"]);
 
     for command in ["down", "up -d"] {
