@@ -176,9 +176,16 @@ impl Step {
     /// Whether this host has replaced all other homes, by a user's command or by a constraint.
     fn has_moved_here(&self) -> bool {
         let own = self.own_home();
+        let belongs_here = match self.decision {
+            Decision::First => true,
+            Decision::AtHome => own.is_some_and(|own| self.allows(&own.node)),
+            _ => false,
+        };
+
         let is_replaced = |one: &HostCopy| {
             let is_earlier = own.is_some_and(|own| one.copy.rank < own.copy.rank);
-            (one.copy.is_stopped() || !one.is_alive) && (is_earlier || !self.allows(&one.node))
+            let is_displaced = belongs_here && !self.allows(&one.node);
+            (one.copy.is_stopped() || !one.is_alive) && (is_earlier || is_displaced)
         };
         self.copies.homes().next().is_some() && self.other_homes().all(is_replaced)
     }

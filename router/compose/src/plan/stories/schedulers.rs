@@ -112,6 +112,39 @@ fn sidecar_follows_a_changed_constraint() {
 }
 
 #[test]
+fn sidecar_does_not_follow_to_another_excluded_host() {
+    let mut file = json!({
+        "app": {},
+        "tunnel": {"depends_on": {"app": {}}, "network_mode": "service:app"},
+    });
+    let mut world = World::new();
+    world.up(0, &model(file.clone()), "");
+    world.up(1, &model(file.clone()), "app");
+    world.hosts[0].stop();
+    world.settle();
+
+    file["app"]["deploy"] = on("== h2");
+    assert_eq!(world.up(1, &model(file), "").0, "app");
+}
+
+#[test]
+fn sidecar_does_not_follow_to_the_empty_volume_of_a_spare() {
+    let mut file = json!({
+        "app": {"deploy": {"mode": "global"}, "volumes": volume()},
+        "front": {"depends_on": {"app": {}}, "volumes_from": ["app:ro"]},
+        "other": {"deploy": on("== h1")},
+    });
+    let mut world = World::new();
+    assert_eq!(world.up(0, &model(file.clone()), "").0, "app front");
+    world.up(1, &model(file.clone()), "other");
+    world.hosts[0].stop();
+    world.settle();
+
+    file["app"]["deploy"]["placement"] = on("!= h0")["placement"].take();
+    assert_eq!(world.up(1, &model(file), "").0, "app other");
+}
+
+#[test]
 fn service_does_not_follow_a_new_companion_that_starts_on_another_host() {
     let mut world = World::new();
     let before = model(json!({"app": {}, "web": {}}));
