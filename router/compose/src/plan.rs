@@ -1,6 +1,7 @@
 //! Decides which services a command starts on this host, and which it uses on others. No I/O.
 
 mod concerns;
+mod sidecars;
 #[cfg(test)]
 mod stories;
 #[cfg(test)]
@@ -24,6 +25,7 @@ use crate::storage::{Former, former_homes, global_services, is_on_file_servers};
 use crate::warning::joined;
 use crate::warning::starting;
 pub use concerns::Concern;
+use sidecars::Companions;
 
 /// A command, and the facts about this host's engine that matter for it.
 #[derive(Debug)]
@@ -80,8 +82,11 @@ pub struct Step {
     copies: Copies,
     former: Vec<Former>,
     has_data: bool,
+    is_single: bool,
     /// The hosts that its constraints permit.
     allowed: Option<BTreeSet<NodeName>>,
+    /// The other homes from which it has moved to this host.
+    left: BTreeSet<NodeName>,
 }
 
 #[derive(Debug)]
@@ -173,44 +178,6 @@ impl Step {
         self.later_homes().any(is_successor) || self.other_homes().any(is_substitute)
     }
 
-    /// Whether this host has replaced all other homes, by a user's command or by a constraint.
-    fn has_moved_here(&self) -> bool {
-        let own = self.own_home();
-        let belongs_here = match self.decision {
-            Decision::First => true,
-            Decision::AtHome => own.is_some_and(|own| self.allows(&own.node)),
-            _ => false,
-        };
-
-        let is_replaced = |one: &HostCopy| {
-            let is_earlier = own.is_some_and(|own| one.copy.rank < own.copy.rank);
-            let is_displaced = belongs_here && !self.allows(&one.node);
-            (one.copy.is_stopped() || !one.is_alive) && (is_earlier || is_displaced)
-        };
-        self.copies.homes().next().is_some() && self.other_homes().all(is_replaced)
-    }
-
-    /// Returns the decision for a service that shares namespaces or volumes with these.
-    fn beside(&self, companions: &[&Self], is_named: bool) -> Decision {
-        let are_here = companions.iter().all(|one| one.decision.starts_here());
-        let is_dispensable = match self.decision {
-            Decision::First | Decision::Replica | Decision::Spare => true,
-            Decision::AtHome => !self.has_data,
-            _ => false,
-        };
-        let is_left_behind = self.decision == Decision::Elsewhere
-            && !self.has_data
-            && companions.iter().any(|one| one.has_moved_here());
-
-        if is_dispensable && !are_here && !is_named {
-            Decision::Separated
-        } else if is_left_behind && are_here {
-            Decision::Replica
-        } else {
-            self.decision
-        }
-    }
-
     /// Returns this host's home under a former name, unless the service has other data by now.
     fn inherited(&self) -> Option<&Former> {
         let own = self.former.iter().find(|former| former.home.local)?;
@@ -280,10 +247,10 @@ impl<'a> Request<'a> {
         for name in model.closure(model.services.keys(), &|_| false) {
             let mut step = planner.step(name);
             let companions = model.services[name].companions();
-            let companions: Vec<&Step> = companions
-                .filter_map(|one| steps.get(&one.to_owned()))
-                .collect();
-            step.decision = step.beside(&companions, self.is_named);
+            let companions = companions.filter_map(|one| steps.get(&one.to_owned()));
+            let companions = Companions(companions.collect());
+            step.decision = companions.decide(&step, self.is_named);
+            step.left = companions.hosts_left_by(&step);
             steps.insert(name, step);
         }
 
@@ -480,6 +447,8 @@ impl<'a> Planner<'a> {
         let mut step = Step {
             decision: Decision::Named,
             has_data: (is_stored && !service.is_replicated()) || self.model.has_data(name),
+            is_single: is_single(service),
+            left: BTreeSet::new(),
             allowed: homes.and_then(|homes| allowed_hosts(self.model, name, &homes.members)),
             former: homes.map_or_else(Vec::new, |homes| former_homes(self.model, name, homes)),
             copies,
@@ -501,7 +470,7 @@ impl<'a> Planner<'a> {
             // A constraint moves a service of which nothing is left here.
             Some(own) if own.copy.is_vacant() && !self.is_allowed_here(&step) => Decision::Excluded,
             Some(_)
-                if is_single(service)
+                if step.is_single
                     && !step.has_data
                     && step.is_superseded(self.model.is_job(name)) =>
             {
@@ -573,7 +542,7 @@ impl<'a> Planner<'a> {
 
         // A new host joins in with the services at the front. Like a command with names, it also
         // starts a dependency of which nothing is left elsewhere.
-        let is_adding = (self.is_new_host || self.request.is_named) && !is_single(service);
+        let is_adding = (self.is_new_host || self.request.is_named) && !step.is_single;
         let exists = homes.any(|one| one.copy.state != CopyState::Removed)
             || rows_of(self.state, name).any(|row| !row.local);
         let is_usable = exists && self.dependencies.contains(name);

@@ -156,7 +156,78 @@ fn service_does_not_follow_a_new_companion_that_starts_on_another_host() {
         "gateway": {},
         "web": {},
     }));
-    assert_eq!(world.up(1, &after, "").0, "gateway web");
+    for _ in 0..2 {
+        assert_eq!(world.up(1, &after, "").0, "gateway web");
+    }
+
+    world.hosts[0].stop();
+    world.settle();
+    assert_eq!(world.up(1, &after, "").0, "app gateway web");
+}
+
+#[test]
+fn sidecar_does_not_follow_if_one_of_its_companions_is_a_spare() {
+    let model = model(json!({
+        "store": {"deploy": {"mode": "global"}, "volumes": volume()},
+        "cron": {"deploy": {"replicas": 1}},
+        "front": {
+            "depends_on": {"cron": {}, "store": {}},
+            "network_mode": "service:cron",
+            "volumes_from": ["store:ro"],
+        },
+    }));
+    let mut world = World::new();
+    world.up(0, &model, "");
+    world.hosts[0].stop();
+    world.resume(0, "store");
+    world.settle();
+
+    world.up(1, &model, "cron");
+    assert_eq!(world.up(1, &model, "").0, "cron store");
+}
+
+#[test]
+fn sidecar_of_a_sidecar_follows_too() {
+    let model = model(json!({
+        "cron": {"deploy": {"replicas": 1}},
+        "tunnel": {"depends_on": {"cron": {}}, "network_mode": "service:cron"},
+        "metrics": {"depends_on": {"tunnel": {}}, "pid": "service:tunnel"},
+    }));
+    let mut world = World::new();
+    world.up(0, &model, "");
+    world.hosts[0].stop();
+    world.settle();
+
+    world.up(1, &model, "cron");
+    for _ in 0..2 {
+        assert_eq!(world.up(1, &model, "").0, "cron metrics tunnel");
+        assert_eq!(world.up(0, &model, "").0, "");
+    }
+}
+
+#[test]
+fn single_sidecar_follows_only_once_it_is_stopped() {
+    let model = model(json!({
+        "gateway": {},
+        "cron": {
+            "depends_on": {"gateway": {}},
+            "network_mode": "service:gateway",
+            "deploy": {"replicas": 1},
+        },
+    }));
+    let mut world = World::new();
+    world.up(0, &model, "");
+    world.hosts[0].stop();
+    world.resume(0, "cron");
+    world.settle();
+
+    world.up(1, &model, "gateway");
+    assert_eq!(world.up(1, &model, "").0, "gateway");
+
+    world.hosts[0].stop();
+    world.settle();
+    assert_eq!(world.up(1, &model, "").0, "cron gateway");
+    assert_eq!(world.up(0, &model, "").0, "gateway");
 }
 
 #[test]
