@@ -85,7 +85,7 @@ pub struct Step {
     is_single: bool,
     /// The hosts that its constraints permit.
     allowed: Option<BTreeSet<NodeName>>,
-    /// The other homes from which it has moved to this host.
+    /// The hosts from which it has moved to this one.
     left: BTreeSet<NodeName>,
 }
 

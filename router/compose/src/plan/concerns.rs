@@ -446,7 +446,8 @@ impl Kind {
             ),
             Self::LeftBehind => format!(
                 "{service} still runs here, but gets no updates, because it shares a namespace or \
-                 volumes with a service of another host; once it runs there, remove it here: {remove}"
+                 volumes with a service of another host; remove it here: {remove}. Then run there: \
+                 weft compose up -d"
             ),
             Self::MovedAway => format!(
                 "{service} has moved to {hosts}, where it is stopped; to move it back, run here: {up}"

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use weft_model::NodeName;
 use weft_model::homes::HostCopy;
+use weft_model::objects::CopyRole;
 
 use super::{Decision, Step};
 
@@ -26,14 +27,16 @@ impl Companions<'_> {
 
     /// Returns the hosts that a service has left for this one, by itself or behind its companions.
     pub(super) fn hosts_left_by(&self, step: &Step) -> BTreeSet<NodeName> {
-        let homes = step.other_homes();
-        let left = homes.filter(|home| step.replaces(home) || self.have_stranded(home));
-        left.map(|home| home.node.clone()).collect()
+        let copies = step.other_copies();
+        let left = copies.filter(|one| step.replaces(one) || self.have_stranded(one));
+        left.map(|one| one.node.clone()).collect()
     }
 
     fn are_followed_by(&self, sidecar: &Step) -> bool {
         let is_in_use = |one: &&Step| one.decision.starts_here() && one.decision != Decision::Spare;
-        let runs_twice = sidecar.is_single && sidecar.other_homes().any(HostCopy::is_active);
+        // A host that doesn't answer can still run its copy.
+        let may_run = |home: &HostCopy| home.copy.state.is_active();
+        let runs_twice = sidecar.is_single && sidecar.other_homes().any(may_run);
 
         !self.0.is_empty()
             && !sidecar.has_data
@@ -45,7 +48,7 @@ impl Companions<'_> {
     /// Whether a sidecar's home is of no more use, because a companion is here instead.
     fn have_stranded(&self, home: &HostCopy) -> bool {
         self.0.iter().any(|companion| {
-            if companion.other_homes().any(|one| one.node == home.node) {
+            if companion.other_copies().any(|one| one.node == home.node) {
                 companion.left.contains(&home.node)
             } else {
                 // The file may have got this companion later, so a running copy works without it.
@@ -56,6 +59,10 @@ impl Companions<'_> {
 }
 
 impl Step {
+    fn other_copies(&self) -> impl Iterator<Item = &HostCopy> {
+        self.copies.all.iter().filter(|one| !one.local)
+    }
+
     fn belongs_here(&self) -> bool {
         match self.decision {
             Decision::First => true,
@@ -64,11 +71,13 @@ impl Step {
         }
     }
 
-    /// Whether this host has taken the place of another home, by a command or by a constraint.
-    fn replaces(&self, home: &HostCopy) -> bool {
+    /// Whether this host has taken the place of another copy, by a command or by a constraint.
+    fn replaces(&self, other: &HostCopy) -> bool {
         let own = self.own_home();
-        let is_earlier = own.is_some_and(|own| home.copy.rank < own.copy.rank);
-        let is_displaced = self.belongs_here() && !self.allows(&home.node);
-        (home.copy.is_stopped() || !home.is_alive) && (is_earlier || is_displaced)
+        let is_earlier = own.is_some_and(|own| other.copy.rank < own.copy.rank);
+        // A move of data makes the old copy a spare.
+        let is_due_there = other.copy.role != CopyRole::Spare && self.allows(&other.node);
+        let is_displaced = self.belongs_here() && !is_due_there;
+        (other.copy.is_stopped() || !other.is_alive) && (is_earlier || is_displaced)
     }
 }

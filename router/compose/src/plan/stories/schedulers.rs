@@ -187,6 +187,22 @@ fn sidecar_does_not_follow_if_one_of_its_companions_is_a_spare() {
 }
 
 #[test]
+fn running_sidecar_follows_a_move_of_data() {
+    let model = model(json!({
+        "db": {"volumes": volume()},
+        "exporter": {"depends_on": {"db": {}}, "network_mode": "service:db"},
+    }));
+    let mut world = World::new();
+    world.up(0, &model, "");
+    world.hosts[0].stop();
+    world.resume(0, "exporter");
+    world.settle();
+
+    world.up(1, &model, "db");
+    assert_eq!(world.up(1, &model, "").0, "db exporter");
+}
+
+#[test]
 fn sidecar_of_a_sidecar_follows_too() {
     let model = model(json!({
         "cron": {"deploy": {"replicas": 1}},
@@ -224,6 +240,11 @@ fn single_sidecar_follows_only_once_it_is_stopped() {
     world.up(1, &model, "gateway");
     assert_eq!(world.up(1, &model, "").0, "gateway");
 
+    world.hosts[0].side = 1;
+    world.settle();
+    assert_eq!(world.up(1, &model, "").0, "gateway");
+
+    world.hosts[0].side = 0;
     world.hosts[0].stop();
     world.settle();
     assert_eq!(world.up(1, &model, "").0, "cron gateway");
