@@ -61,7 +61,11 @@ pub(super) fn inherits_by_right(
         let Some(Object::Grant(grant)) = catalog.own_object(&me, Kind::GRANT, record.key()) else {
             continue;
         };
-        if grant.to != me && is_locked(known, &grant) {
+        // A set can still list addresses that were granted just before it. Its voters know that
+        // grant, so the lock is void when the node passes them on for a destroyed owner.
+        let is_removed = |owner: NodeId| roster.revoked().contains_key(&owner);
+        let is_passed_on = || owner_before(known, &grant).is_some_and(is_removed);
+        if grant.to != me && is_locked(known, &grant) && !is_passed_on() {
             let (first, last) = grant.addresses();
             lines.push(format!(
                 "{host} gave {first}-{last} away, which its voters have locked"
@@ -76,8 +80,7 @@ pub(super) fn inherits_by_right(
         };
         // Space that a live node owns by another member's grant, which was written after this
         // record.
-        let was_removed = roster.revoked().contains_key(&owner);
-        if was_removed && !may_inherit(&me, &owner, catalog, roster) {
+        if is_removed(owner) && !may_inherit(&me, &owner, catalog, roster) {
             let (first, last) = grant.addresses();
             let grants = history(catalog, grant.start);
             lines.push(format!(

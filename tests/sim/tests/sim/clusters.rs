@@ -232,6 +232,11 @@ fn a_host_that_has_just_started_gives_no_locked_address_away() {
 }
 
 #[test]
+fn a_remover_may_pass_on_addresses_that_its_own_voters_still_list() {
+    all([(44_230_339_763_791, 10)]);
+}
+
+#[test]
 fn a_restored_host_may_repeat_its_vote_after_the_takeover() {
     all([(215_232_291_928_548, 7)]);
 }
