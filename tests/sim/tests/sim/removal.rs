@@ -371,6 +371,25 @@ fn hosts_that_replace_leavers_inherit_all_addresses() {
     }
 }
 
+#[test]
+fn hosts_that_replace_each_other_quickly_inherit_all_addresses() {
+    let mut blocked = Vec::new();
+    for (seed, pause) in (0..).zip([100, 200, 300, 500, 700, 900, 1500]) {
+        let mut hosts = Hosts::with_spares(seed, 1, 2);
+        for (newcomer, leaver) in [(1, 1), (2, 0)] {
+            hosts.world.act(Action::Boot(newcomer));
+            hosts.world.run_for(Duration::from_millis(pause));
+            hosts.leave(leaver);
+        }
+
+        hosts.run(15);
+        if hosts.unowned(2) > 0 {
+            blocked.push(pause);
+        }
+    }
+    assert!(blocked.is_empty(), "after pauses of {blocked:?} ms");
+}
+
 /// The removed host may still run on the other side of a split.
 #[test]
 fn removed_voter_does_not_count_like_a_leaver() {

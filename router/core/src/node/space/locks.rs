@@ -83,7 +83,10 @@ impl Space {
 
         let urgent = needs_successor || !self.wanted.is_empty();
         // With fewer than three voters, nobody can take over without `--force`.
-        let voter_count = own.as_ref().map_or(1, |own| own.newest().voters.len());
+        let voter_count = own.as_ref().map_or(1, |own| {
+            let others = own.heirs(own.newest());
+            1 + others.filter(|id| replica.roster().may_vote(id)).count()
+        });
         let can_grow = voter_count < MIN_VOTERS && peers.alive().len() >= voter_count;
         if now < self.next_set && !urgent && !can_grow {
             self.wake(self.next_set);
