@@ -63,9 +63,7 @@ pub(super) fn inherits_by_right(
         };
         // A set can still list addresses that were granted just before it. Its voters know that
         // grant, so the lock is void when the node passes them on for a destroyed owner.
-        let is_removed = |owner: NodeId| roster.revoked().contains_key(&owner);
-        let is_passed_on = || owner_before(known, &grant).is_some_and(is_removed);
-        if grant.to != me && is_locked(known, &grant) && !is_passed_on() {
+        if grant.to != me && is_locked(known, &grant) && !is_passed_on(known, &grant) {
             let (first, last) = grant.addresses();
             lines.push(format!(
                 "{host} gave {first}-{last} away, which its voters have locked"
@@ -75,12 +73,13 @@ pub(super) fn inherits_by_right(
         if grant.to != me || had.into_iter().flatten().any(retained) {
             continue;
         }
-        let Some(owner) = owner_before(known, &grant) else {
+        let Some(owner) = ring_before(known, &grant).owner(grant.start.into()) else {
             continue;
         };
         // Space that a live node owns by another member's grant, which was written after this
         // record.
-        if is_removed(owner) && !may_inherit(&me, &owner, catalog, roster) {
+        let was_removed = roster.revoked().contains_key(&owner);
+        if was_removed && !may_inherit(&me, &owner, catalog, roster) {
             let (first, last) = grant.addresses();
             let grants = history(catalog, grant.start);
             lines.push(format!(
@@ -165,21 +164,33 @@ pub(super) fn keeps_its_space(
     }
 }
 
-/// Owner of the space without this grant.
-fn owner_before(known: Known<'_>, grant: &Grant) -> Option<NodeId> {
+/// Whether all addresses of a grant belonged to a node that its writer has declared destroyed.
+fn is_passed_on(known: Known<'_>, grant: &Grant) -> bool {
+    let before = ring_before(known, grant);
+    let covers = |(start, last): &(u32, u32)| *start <= grant.start && grant.last <= *last;
+    known.roster.revoked().keys().any(|owner| {
+        is_forced(&known.me, owner, known.catalog) && before.parts(owner).iter().any(covers)
+    })
+}
+
+fn is_forced(remover: &NodeId, owner: &NodeId, catalog: &Catalog) -> bool {
+    let vote = catalog.vote(remover, owner);
+    vote.is_some_and(|vote| vote.gone == Some(Vote::BY_FORCE))
+}
+
+/// Owners of the space without this grant.
+fn ring_before(known: Known<'_>, grant: &Grant) -> Ring {
     let Known { ring, roster, .. } = known;
     let mut grants = known.catalog.grants();
     grants.retain(|(by, other)| *by != known.me || other != grant);
     // A host admitted last by a removed node owns nothing.
     grants.retain(|(giver, other)| !roster.was_never_admitted(&other.to, giver));
     let removed = roster.revoked().keys().copied().collect();
-    let before = Ring::compute(roster.founder(), ring.range(), &grants, &removed);
-    before.owner(grant.start.into())
+    Ring::compute(roster.founder(), ring.range(), &grants, &removed)
 }
 
 fn may_inherit(me: &NodeId, owner: &NodeId, catalog: &Catalog, roster: &Roster) -> bool {
     let vote = |voter: &NodeId| catalog.vote(voter, owner);
-    let by_force = vote(me).is_some_and(|vote| vote.gone == Some(Vote::BY_FORCE));
     let left = roster
         .revoked()
         .get(owner)
@@ -198,7 +209,7 @@ fn may_inherit(me: &NodeId, owner: &NodeId, catalog: &Catalog, roster: &Roster) 
     // A host that was suspended receives several changes at once: it may learn that a voter was
     // removed after taking over the rest.
     let sets = [&destroyed, &BTreeSet::new()].map(|gone| set_that_holds(owner, catalog, gone));
-    by_force || sets.iter().flatten().any(agree)
+    is_forced(me, owner, catalog) || sets.iter().flatten().any(agree)
 }
 
 /// Newest set of voters that a majority of the previous set accepts, without those in `destroyed`.
