@@ -48,12 +48,10 @@ impl Companions<'_> {
     /// Whether a sidecar's home is of no more use, because a companion is here instead.
     fn have_stranded(&self, home: &HostCopy) -> bool {
         self.0.iter().any(|companion| {
-            if companion.other_copies().any(|one| one.node == home.node) {
-                companion.left.contains(&home.node)
-            } else {
-                // The file may have got this companion later, so a running copy works without it.
-                companion.belongs_here() && home.copy.is_stopped()
-            }
+            let is_at_home_there = companion.other_homes().any(|one| one.node == home.node);
+            // The file may have got this companion later, so a running copy works without it.
+            let is_abandoned = !is_at_home_there && home.copy.is_stopped();
+            companion.left.contains(&home.node) || (is_abandoned && companion.belongs_here())
         })
     }
 }

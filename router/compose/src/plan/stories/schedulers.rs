@@ -203,6 +203,23 @@ fn running_sidecar_follows_a_move_of_data() {
 }
 
 #[test]
+fn stopped_sidecar_follows_a_move_of_data_although_the_spare_runs() {
+    let model = model(json!({
+        "db": {"volumes": volume()},
+        "exporter": {"depends_on": {"db": {}}, "network_mode": "service:db"},
+    }));
+    let mut world = World::new();
+    world.up(0, &model, "");
+    world.hosts[0].stop();
+    world.settle();
+
+    world.up(1, &model, "db");
+    world.resume(0, "db");
+    world.settle();
+    assert_eq!(world.up(1, &model, "").0, "db exporter");
+}
+
+#[test]
 fn sidecar_of_a_sidecar_follows_too() {
     let model = model(json!({
         "cron": {"deploy": {"replicas": 1}},
