@@ -164,18 +164,23 @@ impl Step {
         })
     }
 
+    /// Returns the copies that were last seen running while this host's is stopped, unless a user
+    /// has asked for both.
+    fn substitutes(&self) -> impl Iterator<Item = &HostCopy> {
+        let own = self.stopped_home();
+        self.other_homes().filter(move |one| {
+            one.copy.state.is_active()
+                && self.allows(&one.node)
+                && own.is_some_and(|own| !own.copy.is_primary() || !one.copy.is_primary())
+        })
+    }
+
     /// Whether this host's copy is stopped, and another one has its place: a later home, or a
-    /// running copy if no user has asked for both. A job that has ended keeps no place.
+    /// substitute. A job that has ended keeps no place.
     fn is_superseded(&self, is_job: bool) -> bool {
         let is_successor =
             |one: &HostCopy| one.is_active() || (!is_job && one.is_alive && self.allows(&one.node));
-        let is_substitute = |one: &HostCopy| {
-            let is_wanted_once = |own: &HostCopy| !own.copy.is_primary() || !one.copy.is_primary();
-            one.is_active()
-                && self.allows(&one.node)
-                && self.stopped_home().is_some_and(is_wanted_once)
-        };
-        self.later_homes().any(is_successor) || self.other_homes().any(is_substitute)
+        self.later_homes().any(is_successor) || self.substitutes().any(|one| one.is_alive)
     }
 
     /// Returns this host's home under a former name, unless the service has other data by now.

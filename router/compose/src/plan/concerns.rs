@@ -324,19 +324,22 @@ fn of_place(planner: &Planner<'_>, step: &Step) -> Option<(Kind, String)> {
     if step.decision == Decision::Separated && step.own_home().is_some_and(HostCopy::is_active) {
         return Some((Kind::LeftBehind, String::new()));
     }
-    of_later_homes(step)
+    of_successors(step)
 }
 
-fn of_later_homes(step: &Step) -> Option<(Kind, String)> {
+fn of_successors(step: &Step) -> Option<(Kind, String)> {
     let about = |kind: Kind, is_meant: fn(&HostCopy) -> bool| {
-        let meant = step.later_homes().filter(|one| is_meant(one));
-        let hosts = joined(meant.map(|one| &one.node));
+        // Other services are meant to run beside their replicas.
+        let substitutes = step.substitutes().filter(|_| step.is_single);
+        let successors = step.later_homes().chain(substitutes);
+        let meant = successors.filter(|one| is_meant(one)).map(|one| &one.node);
+        let hosts = joined(meant.collect::<BTreeSet<_>>());
         (!hosts.is_empty()).then_some((kind, hosts))
     };
 
     match step.decision {
         Decision::Elsewhere if !step.other_homes().any(HostCopy::is_active) => {
-            about(Kind::MovedAway, |_| true)
+            about(Kind::MovedAway, |one| one.is_alive)
         }
         decision if decision.starts_here() => about(Kind::Doubled, HostCopy::is_active)
             .or_else(|| about(Kind::DoubledUnseen, |one| one.copy.state.is_active())),

@@ -266,6 +266,12 @@ fn single_sidecar_follows_only_once_it_is_stopped() {
     world.settle();
     assert_eq!(world.up(1, &model, "").0, "cron gateway");
     assert_eq!(world.up(0, &model, "").0, "gateway");
+
+    world.hosts[1].side = 1;
+    world.settle();
+    let (started, warned) = world.up(0, &model, "");
+    assert_eq!(started, "cron gateway");
+    assert!(warned.contains("cron starts here again"), "{warned}");
 }
 
 #[test]
