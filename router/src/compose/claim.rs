@@ -95,7 +95,10 @@ impl<'a> Claimant<'a> {
     /// Prints the concerns that are not `shown` yet. Fails if the user does not accept them.
     fn warn(&self, plan: &Plan<'_>, shown: &mut Vec<Concern>) -> Result<()> {
         let mut new = plan.concerns.clone();
-        new.retain(|concern| !shown.contains(concern));
+        new.retain(|concern| {
+            let started = concern.started_service();
+            !shown.contains(concern) && started.is_none_or(|name| self.is_created(name))
+        });
         for concern in &new {
             eprintln!("weft: warning: {concern}");
         }

@@ -92,6 +92,19 @@ impl Concern {
                 | Self::SplitVolume { is_new: true, .. }
         )
     }
+
+    /// Returns the service if the concern is only that it gets a container here.
+    pub fn started_service(&self) -> Option<&str> {
+        use Kind::{Beside, Doubled, DoubledUnseen, Instead, Spare};
+        match self {
+            Self::Service {
+                service,
+                kind: Beside | Instead | Spare | Doubled | DoubledUnseen,
+                ..
+            } => Some(service),
+            _ => None,
+        }
+    }
 }
 
 pub(super) fn find(planner: &Planner<'_>, plan: &Plan<'_>) -> Vec<Concern> {

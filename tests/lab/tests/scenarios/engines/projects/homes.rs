@@ -229,11 +229,19 @@ fn moved_scheduler_stays_single_and_its_sidecar_follows() {
     // These commands start all containers that a host has.
     wait_for_row(&engines, one, "cron h2 running");
     one.run("docker compose create cron").ok();
+    wait_for_row(&engines, two, "cron h1 created");
     for command in ["start", "restart"] {
         let started = one.run(&format!("weft compose {command}"));
         says(started, "cron starts here again, and also runs on h2");
         one.run("weft compose stop cron").ok();
+        wait_for_row(&engines, two, "cron h1 exited");
     }
+
+    let scaled = one.run("weft compose scale cron=0");
+    assert!(
+        scaled.is_ok() && !scaled.stderr.contains("starts here"),
+        "{scaled}"
+    );
 }
 
 #[test]
