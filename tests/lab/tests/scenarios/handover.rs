@@ -1,6 +1,7 @@
 //! The existing clients of a backend that drains or fails.
 
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use weft_lab::{Container, Host, Lab, Spawned};
@@ -131,21 +132,30 @@ fn udp_flow_stays_until_the_drain_ends() {
     let vip = format!("{}:80", row["vip"].as_str().unwrap());
     let client = h2.serve("client", &[]);
     let from = format!("{}:4000", client.ip());
-    let server = || client.tool(&["ask", "udp", &vip, "--from", &from]).stdout;
+    let port = Mutex::new(());
+    let server = || {
+        let _in_use = port.lock().unwrap();
+        client.tool(&["ask", "udp", &vip, "--from", &from]).stdout
+    };
     lab.wait("the flow has begun", 20, || server().starts_with("a "));
-    let _b = h2.serve("b", &["web"]);
-    wait_for_backends(&lab, &h2, 2);
 
-    let mut drain = start_weft(&h1, "service drain web");
-    wait_for_backends(&lab, &h2, 1);
-    lab.wait("new flows go elsewhere", 20, || {
-        (0..8).all(|_| client.ask("udp", &vip).stdout.starts_with("b "))
+    std::thread::scope(|scope| {
+        // A drain waits only for flows that had a packet in the last two seconds.
+        let flow = scope.spawn(|| lab.wait("the flow moves", 60, || server().starts_with("b ")));
+        let _b = h2.serve("b", &["web"]);
+        wait_for_backends(&lab, &h2, 2);
+
+        let mut drain = start_weft(&h1, "service drain web");
+        wait_for_backends(&lab, &h2, 1);
+        lab.wait("new flows go elsewhere", 20, || {
+            (0..8).all(|_| client.ask("udp", &vip).stdout.starts_with("b "))
+        });
+        assert!(server().starts_with("a "));
+        assert_eq!(drain.ended(), None, "{}", drain.stderr());
+
+        flow.join().unwrap();
+        assert_eq!(drain.wait(TIMEOUT), 0, "{}", drain.stderr());
     });
-    assert!(server().starts_with("a "));
-    assert_eq!(drain.ended(), None, "{}", drain.stderr());
-
-    lab.wait("the flow moves", 60, || server().starts_with("b "));
-    assert_eq!(drain.wait(TIMEOUT), 0, "{}", drain.stderr());
     drop(a);
 }
 
