@@ -69,8 +69,7 @@ pub(super) fn inherits_by_right(
                 "{host} gave {first}-{last} away, which its voters have locked"
             ));
         }
-        let retained = |(start, last): &(u32, u32)| *start <= grant.start && grant.last <= *last;
-        if grant.to != me || had.into_iter().flatten().any(retained) {
+        if grant.to != me || had.iter().any(|parts| covers(parts, &grant)) {
             continue;
         }
         let Some(owner) = ring_before(known, &grant).owner(grant.start.into()) else {
@@ -167,10 +166,16 @@ pub(super) fn keeps_its_space(
 /// Whether all addresses of a grant belonged to a node that its writer has declared destroyed.
 fn is_passed_on(known: Known<'_>, grant: &Grant) -> bool {
     let before = ring_before(known, grant);
-    let covers = |(start, last): &(u32, u32)| *start <= grant.start && grant.last <= *last;
     known.roster.revoked().keys().any(|owner| {
-        is_forced(&known.me, owner, known.catalog) && before.parts(owner).iter().any(covers)
+        is_forced(&known.me, owner, known.catalog) && covers(&before.parts(owner), grant)
     })
+}
+
+/// Whether one of the parts has all addresses of the grant.
+fn covers(parts: &[(u32, u32)], grant: &Grant) -> bool {
+    parts
+        .iter()
+        .any(|(start, last)| *start <= grant.start && grant.last <= *last)
 }
 
 fn is_forced(remover: &NodeId, owner: &NodeId, catalog: &Catalog) -> bool {
