@@ -186,12 +186,16 @@ fn sidecar_does_not_follow_if_one_of_its_companions_is_a_spare() {
     assert_eq!(world.up(1, &model, "").0, "cron store");
 }
 
-#[test]
-fn running_sidecar_follows_a_move_of_data() {
-    let model = model(json!({
+fn database_with_exporter() -> Model {
+    model(json!({
         "db": {"volumes": volume()},
         "exporter": {"depends_on": {"db": {}}, "network_mode": "service:db"},
-    }));
+    }))
+}
+
+#[test]
+fn running_sidecar_follows_a_move_of_data() {
+    let model = database_with_exporter();
     let mut world = World::new();
     world.up(0, &model, "");
     world.hosts[0].stop();
@@ -204,10 +208,7 @@ fn running_sidecar_follows_a_move_of_data() {
 
 #[test]
 fn stopped_sidecar_follows_a_move_of_data_although_the_spare_runs() {
-    let model = model(json!({
-        "db": {"volumes": volume()},
-        "exporter": {"depends_on": {"db": {}}, "network_mode": "service:db"},
-    }));
+    let model = database_with_exporter();
     let mut world = World::new();
     world.up(0, &model, "");
     world.hosts[0].stop();
