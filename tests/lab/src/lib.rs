@@ -40,6 +40,7 @@ mod snapshot;
 mod stalled;
 mod unprivileged;
 mod uplinks;
+mod wireguard;
 
 pub use capture::{Capture, Frame};
 pub use command::{Out, Spawned, run_command, signal};
@@ -65,6 +66,7 @@ pub use server::Server;
 pub use snapshot::Snapshot;
 pub use stalled::Stalled;
 pub use uplinks::{Loses, Uplink};
+pub use wireguard::WireGuardDaemon;
 
 /// Makes owned strings: `words(["ping", "-c1", &ip])`.
 pub fn words<const N: usize>(words: [&str; N]) -> Vec<String> {

@@ -1,9 +1,8 @@
 //! WireGuard, in userspace and in the kernel.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
-use weft_lab::{Host, Spawned};
+use weft_lab::{Host, WireGuardDaemon};
 
 use crate::pair::{Pair, Testbed};
 
@@ -58,17 +57,15 @@ fn make(short: &str, command: &[&str]) -> Pair {
         .collect();
     let mut daemons = Vec::new();
     for (own, other) in [(&sides[0], &sides[1]), (&sides[1], &sides[0])] {
-        let argv = [command, &[&own.device]].concat();
-        daemons.push(own.host.spawn("wireguard", &argv));
-        let socket = PathBuf::from(format!("/var/run/wireguard/{}.sock", own.device));
-        testbed
-            .lab
-            .wait("the device is there", 10, || socket.exists());
+        daemons.push(WireGuardDaemon::start(
+            &testbed.lab,
+            own.host,
+            command,
+            &own.device,
+        ));
         connect(own, other);
     }
-    let parts = daemons
-        .into_iter()
-        .map(|daemon| Box::new(Ended(daemon)) as _);
+    let parts = daemons.into_iter().map(|daemon| Box::new(daemon) as _);
     let parts = parts.collect();
     drop(sides);
     testbed.finish(parts)
@@ -129,13 +126,4 @@ pub(crate) fn end_session(pair: &Pair) {
 
 fn device(short: &str, host: &Host) -> String {
     format!("{short}{}-{}", std::process::id(), host.name())
-}
-
-/// Stops the daemon gracefully, because only then it removes its control socket.
-struct Ended(Spawned);
-
-impl Drop for Ended {
-    fn drop(&mut self) {
-        self.0.terminate(Duration::from_secs(5));
-    }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::stack::{Entry, Origin, Site, Stack};
 use crate::host::{binary, path_text};
-use crate::{Host, Lab, Netns, Spawned, Subnet};
+use crate::{Host, Lab, Netns, Spawned, Subnet, WireGuardDaemon};
 
 const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 99, 1, 2);
 const SERVER: Ipv4Addr = Ipv4Addr::new(10, 99, 2, 2);
@@ -26,7 +26,7 @@ struct End {
     container: Netns,
     device: String,
     public_key: String,
-    daemon: Spawned,
+    daemon: WireGuardDaemon,
 }
 
 impl PlainTunnel {
@@ -100,30 +100,20 @@ impl End {
             format!("route add default via {GATEWAY}"),
         ]);
 
-        // All instances on this machine share one directory for their sockets.
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let device = format!(
             "wp{}-{}",
             std::process::id(),
             COUNT.fetch_add(1, Ordering::Relaxed)
         );
-        let daemon = host.spawn("wireguard", &["wireguard-go", "--foreground", &device]);
+        let daemon = WireGuardDaemon::start(lab, &host, &["wireguard-go", "--foreground"], &device);
         let key = host.run(&["wg", "genkey"]).ok();
         let public_key = host.run_with(&["wg", "pubkey"], key.as_bytes()).ok();
         let key_file = path_text(&host.dir().join("key"));
         std::fs::write(&key_file, key).expect("writing a key");
-        lab.wait("wireguard-go accepts its key", 10, || {
-            host.run(&[
-                "wg",
-                "set",
-                &device,
-                "listen-port",
-                PORT,
-                "private-key",
-                &key_file,
-            ])
-            .is_ok()
-        });
+        let settings = ["listen-port", PORT, "private-key", &key_file];
+        host.run(&[&["wg", "set", &device], &settings[..]].concat())
+            .ok();
 
         Self {
             host,
@@ -143,12 +133,5 @@ impl End {
             .netns()
             .ip(&["link", "set", &self.device, "up"])
             .ok();
-    }
-}
-
-impl Drop for End {
-    /// wireguard-go removes its control socket only if it ends gracefully.
-    fn drop(&mut self) {
-        self.daemon.terminate(Duration::from_secs(5));
     }
 }
