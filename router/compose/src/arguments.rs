@@ -4,6 +4,8 @@ use std::ffi::OsString;
 
 use weft_model::shell::quoted;
 
+use crate::model::Model;
+
 /// Flags before the command that take a value.
 const GLOBAL_VALUES: &str = "-f --file -p --project-name --profile --env-file \
     --project-directory --workdir --ansi --progress --parallel --insecure-registry --log-level";
@@ -271,6 +273,25 @@ impl Arguments {
         self.flags.values(names)
     }
 
+    /// Returns the number of containers that the command line sets for a service.
+    fn scale(&self, service: &str) -> Option<usize> {
+        let operands = self.operands.iter().map(String::as_str);
+        let words = self.values(&["--scale"]).chain(operands);
+        let counts = words.filter_map(|word| word.strip_prefix(service)?.strip_prefix('='));
+        counts.last()?.parse().ok()
+    }
+
+    /// Returns the flag with which `up` scales a service as this command does.
+    pub fn scale_flag(&self, service: &str) -> Option<String> {
+        Some(format!("--scale={service}={}", self.scale(service)?))
+    }
+
+    /// Returns the number of containers that a service is to have here.
+    pub fn wanted_count(&self, model: &Model, service: &str) -> usize {
+        self.scale(service)
+            .unwrap_or_else(|| model.services[service].count())
+    }
+
     /// Returns those of the command's flags that have one of these names, with their values.
     pub fn written(&self, names: &[&str]) -> Vec<String> {
         let named = self
@@ -327,6 +348,21 @@ mod tests {
 
     fn read(line: &str) -> Arguments {
         Arguments::read(&Vec::from_iter(line.split(' ').map(OsString::from)))
+    }
+
+    #[test]
+    fn last_count_of_the_command_line_replaces_that_of_the_file() {
+        let file =
+            r#"{"services": {"web": {}, "web2": {"scale": 0}, "db": {"deploy": {"replicas": 2}}}}"#;
+        let model = Model::parse(file.as_bytes()).unwrap();
+        for (line, counts) in [
+            ("up", [1, 0, 2]),
+            ("up --scale web2=3 --scale=db=0", [1, 3, 0]),
+            ("scale web=4 web=0", [0, 0, 2]),
+        ] {
+            let count = |name| read(line).wanted_count(&model, name);
+            assert_eq!(["web", "web2", "db"].map(count), counts, "{line}");
+        }
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub struct Awaited {
 pub fn awaited<'a>(model: &'a Model, group: &[&String]) -> BTreeMap<&'a String, Awaited> {
     let mut awaited: BTreeMap<&String, Dependency> = BTreeMap::new();
     for (name, dependency) in group.iter().flat_map(|name| model.dependencies(name)) {
-        if group.contains(&name) || model.services[name].is_scaled_to_zero() {
+        if group.contains(&name) || model.services[name].count() == 0 {
             continue;
         }
         let strictest = awaited.entry(name).or_insert(*dependency);

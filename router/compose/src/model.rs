@@ -349,12 +349,9 @@ impl Service {
             .is_some_and(|value| value == "true")
     }
 
-    /// Whether the file asks for no container.
-    pub fn is_scaled_to_zero(&self) -> bool {
-        let replicas = self.rest.get("deploy").map(|deploy| &deploy["replicas"]);
-        [self.rest.get("scale"), replicas]
-            .into_iter()
-            .flatten()
-            .any(|count| count == 0)
+    /// Returns the number of containers that the file asks for.
+    pub(crate) fn count(&self) -> usize {
+        let replicas = self.source["deploy"]["replicas"].as_u64();
+        replicas.or(self.source["scale"].as_u64()).unwrap_or(1) as usize
     }
 }

@@ -36,6 +36,8 @@ pub struct Request<'a> {
     pub is_named: bool,
     /// False for `--no-deps`.
     pub with_dependencies: bool,
+    /// Services for which the command or the file asks for no container.
+    pub scaled_to_zero: BTreeSet<&'a String>,
     /// Services whose containers are about to move from bridges to weft.
     pub on_bridges: BTreeSet<&'a String>,
     /// The services of `on_bridges` that have no running container in a network.

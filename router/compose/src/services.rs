@@ -98,8 +98,7 @@ fn enabled_names(model: &Model, requested: &[&String]) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for (name, service) in &model.services {
         let source = &service.source;
-        let has_no_replicas = source["scale"] == 0 || source["deploy"]["replicas"] == 0;
-        if has_no_replicas || (service.is_disabled && !requested.contains(&name)) {
+        if service.count() == 0 || (service.is_disabled && !requested.contains(&name)) {
             continue;
         }
 

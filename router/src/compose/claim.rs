@@ -95,10 +95,7 @@ impl<'a> Claimant<'a> {
     /// Prints the concerns that are not `shown` yet. Fails if the user does not accept them.
     fn warn(&self, plan: &Plan<'_>, shown: &mut Vec<Concern>) -> Result<()> {
         let mut new = plan.concerns.clone();
-        new.retain(|concern| {
-            let started = concern.started_service();
-            !shown.contains(concern) && started.is_none_or(|name| self.is_created(name))
-        });
+        new.retain(|concern| !shown.contains(concern));
         for concern in &new {
             eprintln!("weft: warning: {concern}");
         }
@@ -163,13 +160,7 @@ impl<'a> Claimant<'a> {
 
     /// Whether the service gets at least one container.
     fn is_created(&self, name: &str) -> bool {
-        let scales = self.arguments.values(&["--scale"]);
-        let scales = scales.chain(self.arguments.operands.iter().map(String::as_str));
-        let counts = scales.filter_map(|scale| scale.strip_prefix(name)?.strip_prefix('='));
-        match counts.last() {
-            Some(count) => count != "0",
-            None => !self.model.services[name].is_scaled_to_zero(),
-        }
+        self.arguments.wanted_count(self.model, name) > 0
     }
 
     /// Tells the other hosts, also those with an older weft, that these services are about to be

@@ -97,11 +97,15 @@ pub(super) fn start(
     } else {
         named.iter().collect()
     };
+    let services = model.services.keys();
     let request = Request {
         kind,
         selected,
         is_named: !named.is_empty(),
         with_dependencies: !arguments.has(&["--no-deps"]),
+        scaled_to_zero: services
+            .filter(|name| arguments.wanted_count(&model, name) == 0)
+            .collect(),
         on_bridges: BTreeSet::new(),
         leftovers: BTreeSet::new(),
         filled: BTreeSet::new(),
@@ -263,7 +267,8 @@ impl<'a> Start<'a> {
 
     /// Runs `up` for one service, before the user's command. Returns the exit status if it fails.
     fn up_alone(&self, service: &str, flags: &[&str]) -> Result<Option<ExitCode>> {
-        let of_user = self.flags_for_dependencies();
+        let mut of_user = self.flags_for_dependencies();
+        of_user.extend(self.arguments.scale_flag(service));
         let of_user: Vec<&str> = of_user.iter().map(String::as_str).collect();
         self.compose
             .prepare(&[&["up", "--no-deps"], flags, &of_user, &[service]].concat())
@@ -433,12 +438,10 @@ impl<'a> Start<'a> {
         ]);
         // In `run`, `-t` asks for a terminal.
         if self.kind == StartKind::Up {
-            flags.extend(self.arguments.written(&[
-                "--scale",
-                "-t",
-                "--timeout",
-                "--remove-orphans",
-            ]));
+            flags.extend(
+                self.arguments
+                    .written(&["-t", "--timeout", "--remove-orphans"]),
+            );
         }
         if self.arguments.has(&["--always-recreate-deps"]) {
             flags.push("--force-recreate".to_owned());

@@ -202,31 +202,14 @@ impl<'a> Update<'a> {
             self.arguments
                 .written(&["--no-recreate", "--remove-orphans", "-t", "--timeout"]);
         words.push("--no-deps".to_owned());
-        let scales = self
-            .scales()
-            .filter(|(name, _)| services.iter().any(|own| own == name));
-        words.extend(scales.map(|(name, count)| format!("--scale={name}={count}")));
+        let scales = services.iter().map(|name| self.arguments.scale_flag(name));
+        words.extend(scales.flatten());
         words.extend(services.iter().map(|name| (*name).clone()));
         words
     }
 
-    /// Returns the numbers of containers that the command line sets.
-    fn scales(&self) -> impl Iterator<Item = (&str, usize)> {
-        let operands = self.arguments.operands.iter().map(String::as_str);
-        let words = self.arguments.values(&["--scale"]).chain(operands);
-        words.filter_map(|word| {
-            let (name, count) = word.split_once('=')?;
-            Some((name, count.parse().ok()?))
-        })
-    }
-
     pub(super) fn wanted_count(&self, name: &str) -> usize {
-        let source = &self.model.services[name].source;
-        let in_file = source["deploy"]["replicas"]
-            .as_u64()
-            .or(source["scale"].as_u64());
-        let given = self.scales().filter(|(own, _)| *own == name).last();
-        given.map_or(in_file.unwrap_or(1) as usize, |(_, count)| count)
+        self.arguments.wanted_count(self.model, name)
     }
 
     /// Returns the services whose new containers start beside the old ones.

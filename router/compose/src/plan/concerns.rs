@@ -92,26 +92,13 @@ impl Concern {
                 | Self::SplitVolume { is_new: true, .. }
         )
     }
-
-    /// Returns the service if the concern is only that it gets a container here.
-    pub fn started_service(&self) -> Option<&str> {
-        use Kind::{Beside, Doubled, DoubledUnseen, Instead, Spare};
-        match self {
-            Self::Service {
-                service,
-                kind: Beside | Instead | Spare | Doubled | DoubledUnseen,
-                ..
-            } => Some(service),
-            _ => None,
-        }
-    }
 }
 
 pub(super) fn find(planner: &Planner<'_>, plan: &Plan<'_>) -> Vec<Concern> {
     let mut concerns = Vec::new();
     if let Some(homes) = &planner.state.homes {
         concerns.extend(of_files(planner, homes));
-        concerns.extend(of_renaming(plan, homes));
+        concerns.extend(of_renaming(planner, plan, homes));
         concerns.extend(of_volumes(planner, plan, homes));
     }
 
@@ -122,10 +109,15 @@ pub(super) fn find(planner: &Planner<'_>, plan: &Plan<'_>) -> Vec<Concern> {
         .chain(&planner.request.on_bridges);
     for &name in services.collect::<BTreeSet<_>>() {
         let step = &plan.steps[name];
-        let found = of_data(planner, plan, name)
-            .into_iter()
-            .chain(of_paused(step))
-            .chain(of_place(planner, step));
+        let found = match creates_nothing(planner, plan, name) {
+            true => [None, of_paused(step), None],
+            false => [
+                of_data(planner, plan, name),
+                of_paused(step),
+                of_place(planner, step),
+            ],
+        };
+        let found = found.into_iter().flatten();
         concerns.extend(found.map(|(kind, hosts)| Concern::Service {
             service: name.clone(),
             hosts,
@@ -133,6 +125,11 @@ pub(super) fn find(planner: &Planner<'_>, plan: &Plan<'_>) -> Vec<Concern> {
         }));
     }
     concerns
+}
+
+/// Whether Compose is given the service, but makes no container of it. `run` always makes one.
+fn creates_nothing(planner: &Planner<'_>, plan: &Plan<'_>, name: &String) -> bool {
+    planner.request.scaled_to_zero.contains(name) && plan.lasting().contains(&name)
 }
 
 fn of_files(planner: &Planner<'_>, homes: &HomesState) -> Vec<Concern> {
@@ -157,8 +154,10 @@ fn of_files(planner: &Planner<'_>, homes: &HomesState) -> Vec<Concern> {
     concerns.collect()
 }
 
-fn of_renaming(plan: &Plan<'_>, homes: &HomesState) -> Option<Concern> {
-    for &name in &plan.here {
+fn of_renaming(planner: &Planner<'_>, plan: &Plan<'_>, homes: &HomesState) -> Option<Concern> {
+    let mut created = plan.here.clone();
+    created.retain(|name| !creates_nothing(planner, plan, name));
+    for &name in &created {
         let step = &plan.steps[name];
         if step.copies.all.is_empty()
             && step.inherited().is_none()
@@ -176,7 +175,7 @@ fn of_renaming(plan: &Plan<'_>, homes: &HomesState) -> Option<Concern> {
     let is_empty = |name: &&&String| {
         plan.steps[*name].has_data && plan.steps[*name].decision == Decision::First
     };
-    let service = plan.here.iter().find(is_empty)?;
+    let service = created.iter().find(is_empty)?;
     let mut dropped = homes
         .copies
         .iter()
@@ -201,7 +200,7 @@ fn of_volumes(planner: &Planner<'_>, plan: &Plan<'_>, homes: &HomesState) -> Vec
     let after = |service: &str| {
         let name = service.to_owned();
         let mut hosts = before(service);
-        if plan.here.contains(&&name) {
+        if plan.here.contains(&&name) && !creates_nothing(planner, plan, &name) {
             hosts.insert(homes.node.clone());
         } else if hosts.is_empty() && plan.steps[&name].decision == Decision::Excluded {
             hosts.extend(plan.steps[&name].allowed.iter().flatten().next().cloned());

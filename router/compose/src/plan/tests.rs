@@ -45,6 +45,7 @@ pub(super) fn up<'a>(model: &'a Model, named: &str) -> Request<'a> {
         selected: model.services.keys().filter(is_selected).collect(),
         is_named: !named.is_empty(),
         with_dependencies: true,
+        scaled_to_zero: BTreeSet::new(),
         on_bridges: BTreeSet::new(),
         leftovers: BTreeSet::new(),
         filled: BTreeSet::new(),

@@ -6,8 +6,10 @@ use serde_json::{Value, json};
 
 use super::file::{Mount, model};
 use super::world::World;
+use crate::arguments::StartKind;
 use crate::model::Model;
-use crate::plan::{Concern, Refusal};
+use crate::plan::tests::up;
+use crate::plan::{Concern, Refusal, Request};
 use crate::warning;
 
 pub(super) fn volume() -> Value {
@@ -241,6 +243,35 @@ fn copy_that_was_removed_before_the_upgrade_stays_unused() {
     world.start(1, "db");
     world.settle();
     assert_eq!(world.used_by(1), BTreeSet::from_iter(world.hosts[0].data));
+}
+
+#[test]
+fn service_without_containers_causes_no_warning_about_data() {
+    let (world, _) = shop();
+    let with_data = || json!({"volumes": volume()});
+    for (services, named) in [
+        (json!({"db": with_data()}), "db"),
+        (json!({"pg": with_data()}), "pg"),
+        (json!({"db": with_data(), "backup": with_data()}), "backup"),
+    ] {
+        let model = model(services);
+        let warns = |kind, is_zero| {
+            let mut request = Request {
+                kind,
+                ..up(&model, named)
+            };
+            if is_zero {
+                request.scaled_to_zero.extend(request.selected.clone());
+            }
+            let mut concerns = world.plan_of(1, &model, &request).unwrap().concerns;
+            concerns.retain(|concern| !matches!(concern, Concern::FilesDiffer { .. }));
+            !concerns.is_empty()
+        };
+
+        assert!(warns(StartKind::Up, false), "{named}");
+        assert!(!warns(StartKind::Up, true), "{named}");
+        assert!(warns(StartKind::Run, true), "{named}");
+    }
 }
 
 #[test]

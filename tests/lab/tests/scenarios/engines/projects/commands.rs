@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use weft_lab::{Engine, Host, Lab};
 
+use super::homes::wait_for_row;
 use super::{Project, items, server_at, text, two_hosts};
 use crate::labels::words;
 
@@ -117,6 +118,28 @@ fn readme_example_runs_and_stays_on_weft_until_its_release() {
     );
     assert_eq!(cluster_networks(&scene.h1), 1);
     assert_eq!(one.run("ls -A").ok(), "compose.yaml");
+}
+
+#[test]
+fn scale_holds_while_a_dependency_is_awaited() {
+    let engines = two_hosts("project-scales");
+    let file = "services:
+      db: { image: server, command: db }
+      web: { image: server, command: web, depends_on: [db] }
+      cron: { image: server, command: cron, deploy: { replicas: 1 } }
+      api: { image: server, command: api }
+      report: { image: server, command: report, depends_on: [api, cron], deploy: { replicas: 1 } }";
+    let [one, two] = &Project::on_both(&engines, "jobs", file);
+    one.run("weft compose up -d db report && weft compose stop db")
+        .ok();
+    wait_for_row(&engines, two, "db h1 exited");
+
+    // Other hosts need api and cron, so weft starts them before it waits.
+    let error = two
+        .run("weft compose --dependency-timeout 1s scale api=2 cron=0 web=1")
+        .fails_with(1);
+    assert!(error.contains("db on h1"), "{error}");
+    assert_eq!(two.services(), "api api");
 }
 
 #[test]
