@@ -247,6 +247,11 @@ impl<'a> Request<'a> {
         self.is_named && self.selected.contains(&service)
     }
 
+    /// Whether Compose is given the service, but makes no container of it. `run` always makes one.
+    pub fn creates_nothing(&self, plan: &Plan<'_>, service: &String) -> bool {
+        self.scaled_to_zero.contains(service) && plan.lasting().contains(&service)
+    }
+
     pub fn plan(&self, model: &'a Model, state: &ProjectState) -> Result<Plan<'a>, Refusal> {
         let planner = Planner::new(self, model, state);
         let mut steps: BTreeMap<&String, Step> = BTreeMap::new();

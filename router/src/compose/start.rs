@@ -267,8 +267,7 @@ impl<'a> Start<'a> {
 
     /// Runs `up` for one service, before the user's command. Returns the exit status if it fails.
     fn up_alone(&self, service: &str, flags: &[&str]) -> Result<Option<ExitCode>> {
-        let mut of_user = self.flags_for_dependencies();
-        of_user.extend(self.arguments.scale_flag(service));
+        let of_user = self.flags_for_dependency(service);
         let of_user: Vec<&str> = of_user.iter().map(String::as_str).collect();
         self.compose
             .prepare(&[&["up", "--no-deps"], flags, &of_user, &[service]].concat())
@@ -368,9 +367,15 @@ impl<'a> Start<'a> {
                 timeout: self.args.dependency_timeout,
             };
 
+            let wait_before = |group: &[&String]| {
+                let mut awaited = awaited(self.model, group);
+                awaited.retain(|name, _| !request.creates_nothing(plan, name));
+                waiter.wait(awaited)
+            };
+
             let first = self.first(request, plan, state);
             for name in &first {
-                waiter.wait(awaited(self.model, &[name]))?;
+                wait_before(&[name])?;
                 let prepared = self.update().prepare(&[name], &[])?;
                 if !prepared.has_started
                     && let Some(code) = self.up_alone(name, &["--detach"])?
@@ -387,7 +392,7 @@ impl<'a> Start<'a> {
                     || request.names(name)
             };
             last.retain(|name| is_named(name) || !first.contains(name));
-            waiter.wait(awaited(self.model, &last))?;
+            wait_before(&last)?;
         }
 
         let mut prepared = self.update().prepare(&last, &request.selected)?;
@@ -428,7 +433,7 @@ impl<'a> Start<'a> {
     }
 
     /// Returns those of the user's flags that Compose applies to dependencies too.
-    fn flags_for_dependencies(&self) -> Vec<String> {
+    fn flags_for_dependency(&self, service: &str) -> Vec<String> {
         let mut flags = self.arguments.written(&[
             "--build",
             "--no-build",
@@ -438,10 +443,14 @@ impl<'a> Start<'a> {
         ]);
         // In `run`, `-t` asks for a terminal.
         if self.kind == StartKind::Up {
-            flags.extend(
-                self.arguments
-                    .written(&["-t", "--timeout", "--remove-orphans"]),
-            );
+            flags.extend(self.arguments.written(&[
+                "--scale",
+                "-t",
+                "--timeout",
+                "--remove-orphans",
+            ]));
+        } else {
+            flags.extend(self.arguments.scale_flag(service));
         }
         if self.arguments.has(&["--always-recreate-deps"]) {
             flags.push("--force-recreate".to_owned());

@@ -109,15 +109,12 @@ pub(super) fn find(planner: &Planner<'_>, plan: &Plan<'_>) -> Vec<Concern> {
         .chain(&planner.request.on_bridges);
     for &name in services.collect::<BTreeSet<_>>() {
         let step = &plan.steps[name];
-        let found = match creates_nothing(planner, plan, name) {
-            true => [None, of_paused(step), None],
-            false => [
-                of_data(planner, plan, name),
-                of_paused(step),
-                of_place(planner, step),
-            ],
-        };
-        let found = found.into_iter().flatten();
+        let creates_nothing = planner.request.creates_nothing(plan, name);
+        let found = of_data(planner, plan, name)
+            .into_iter()
+            .chain(of_paused(step))
+            .chain(of_place(planner, step))
+            .filter(|(kind, _)| !(creates_nothing && kind.needs_container()));
         concerns.extend(found.map(|(kind, hosts)| Concern::Service {
             service: name.clone(),
             hosts,
@@ -125,11 +122,6 @@ pub(super) fn find(planner: &Planner<'_>, plan: &Plan<'_>) -> Vec<Concern> {
         }));
     }
     concerns
-}
-
-/// Whether Compose is given the service, but makes no container of it. `run` always makes one.
-fn creates_nothing(planner: &Planner<'_>, plan: &Plan<'_>, name: &String) -> bool {
-    planner.request.scaled_to_zero.contains(name) && plan.lasting().contains(&name)
 }
 
 fn of_files(planner: &Planner<'_>, homes: &HomesState) -> Vec<Concern> {
@@ -156,7 +148,7 @@ fn of_files(planner: &Planner<'_>, homes: &HomesState) -> Vec<Concern> {
 
 fn of_renaming(planner: &Planner<'_>, plan: &Plan<'_>, homes: &HomesState) -> Option<Concern> {
     let mut created = plan.here.clone();
-    created.retain(|name| !creates_nothing(planner, plan, name));
+    created.retain(|name| !planner.request.creates_nothing(plan, name));
     for &name in &created {
         let step = &plan.steps[name];
         if step.copies.all.is_empty()
@@ -200,7 +192,7 @@ fn of_volumes(planner: &Planner<'_>, plan: &Plan<'_>, homes: &HomesState) -> Vec
     let after = |service: &str| {
         let name = service.to_owned();
         let mut hosts = before(service);
-        if plan.here.contains(&&name) && !creates_nothing(planner, plan, &name) {
+        if plan.here.contains(&&name) && !planner.request.creates_nothing(plan, &name) {
             hosts.insert(homes.node.clone());
         } else if hosts.is_empty() && plan.steps[&name].decision == Decision::Excluded {
             hosts.extend(plan.steps[&name].allowed.iter().flatten().next().cloned());
@@ -400,6 +392,15 @@ impl fmt::Display for Concern {
 }
 
 impl Kind {
+    /// Whether it is true only if the service gets a container here.
+    fn needs_container(self) -> bool {
+        use Kind::{Beside, Doubled, DoubledUnseen, Instead, Spare, UnusedThere};
+        matches!(
+            self,
+            Beside | Instead | Spare | Doubled | DoubledUnseen | UnusedThere
+        )
+    }
+
     fn text(self, service: &str, hosts: &str) -> String {
         let up = starting(service);
         let remove = removing(service);

@@ -224,6 +224,12 @@ fn divided_copies_keep_their_clients_until_the_user_chooses() {
         assert_eq!(world.used_by(2), data[0]);
     }
 
+    // The volume keeps this host's clients from the other copy.
+    let mut request = up(&model, "db");
+    request.scaled_to_zero.extend(request.selected.clone());
+    let plan = world.plan_of(1, &model, &request).unwrap();
+    assert!(plan.concerns[0].to_string().contains("keeps its clients"));
+
     world.down(0);
     world.settle();
     world.up(1, &model, "db");

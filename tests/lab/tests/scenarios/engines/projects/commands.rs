@@ -127,12 +127,14 @@ fn scale_holds_while_a_dependency_is_awaited() {
       db: { image: server, command: db }
       web: { image: server, command: web, depends_on: [db] }
       cron: { image: server, command: cron, deploy: { replicas: 1 } }
-      api: { image: server, command: api }
+      api: { image: server, command: api, depends_on: [cron] }
       report: { image: server, command: report, depends_on: [api, cron], deploy: { replicas: 1 } }";
     let [one, two] = &Project::on_both(&engines, "jobs", file);
-    one.run("weft compose up -d db report && weft compose stop db")
+    one.run("weft compose up -d db report && weft compose stop db cron")
         .ok();
-    wait_for_row(&engines, two, "db h1 exited");
+    for row in ["db h1 exited", "cron h1 exited"] {
+        wait_for_row(&engines, two, row);
+    }
 
     // Other hosts need api and cron, so weft starts them before it waits.
     let error = two
