@@ -63,6 +63,8 @@ pub enum Release {
     Fifth,
     /// 0.6.0, built by `tests/released`.
     Sixth,
+    /// 0.7.0, built by `tests/released`.
+    Seventh,
     /// The version of this source tree.
     #[default]
     Current,
@@ -78,6 +80,7 @@ impl Release {
             Self::Fourth => released("0.4.0", name),
             Self::Fifth => released("0.5.0", name),
             Self::Sixth => released("0.6.0", name),
+            Self::Seventh => released("0.7.0", name),
             Self::Current => binary(name),
         }
     }

@@ -335,6 +335,16 @@ fn a_host_of_0_6_0_joins_one_of_today() {
 }
 
 #[test]
+fn a_host_of_today_joins_one_of_0_7_0() {
+    are_one_cluster("new-joins-7", [Release::Seventh, Release::Current]);
+}
+
+#[test]
+fn a_host_of_0_7_0_joins_one_of_today() {
+    are_one_cluster("7-joins-new", [Release::Current, Release::Seventh]);
+}
+
+#[test]
 fn new_forms_of_rules_wait_for_all_hosts_and_survive_a_downgrade() {
     let lab = Lab::new("released-forms");
     let hosts = lab.two();
@@ -581,6 +591,11 @@ fn a_cluster_of_0_5_0_is_upgraded_host_by_host_and_one_host_goes_back() {
 #[test]
 fn a_cluster_of_0_6_0_is_upgraded_host_by_host_and_one_host_goes_back() {
     is_upgraded("released-6", Release::Sixth);
+}
+
+#[test]
+fn a_cluster_of_0_7_0_is_upgraded_host_by_host_and_one_host_goes_back() {
+    is_upgraded("released-7", Release::Seventh);
 }
 
 fn is_upgraded(name: &str, from: Release) {
