@@ -203,6 +203,7 @@ mod tests {
     fn rows_of_older_daemons_are_read() {
         crate::vectors::unchanged::<EngineNetwork>("engine-network.json");
         crate::vectors::value_of_0_5_0::<HeldProject>("project on weft");
+        crate::vectors::unchanged::<HeldProject>("held-project.json");
         crate::vectors::value_of_0_5_0::<Vec<String>>("containers that are stopped for a move");
     }
 

@@ -164,7 +164,9 @@ mod tests {
     #[test]
     fn speeds_saved_by_an_older_weft_are_read() {
         let saved = vectors::unchanged::<Measured>("esp.json");
-        let versions = ["0.1.0", "0.1.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
+        let versions = [
+            "0.1.0", "0.1.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0",
+        ];
         for (measured, weft) in saved.iter().zip(versions) {
             assert!(measured.holds_for("6.8.0-45-generic\n", weft));
         }

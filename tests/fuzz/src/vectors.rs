@@ -18,7 +18,7 @@ use weft_model::diagnostics::mesh::Reached;
 use weft_model::diagnostics::placement::PairTraffic;
 use weft_model::diagnostics::{DetailsPart, Observations, Question, Readers};
 use weft_model::events::Event;
-use weft_model::objects::{DetachRequest, DeviceReport, UnmatchedRow};
+use weft_model::objects::{DetachRequest, DeviceReport, Sent, UnmatchedRow};
 use weft_model::ports::rows::HostRow;
 use weft_model::routing::Routes;
 use weft_model::wire;
@@ -352,6 +352,10 @@ pub enum Json {
     Devices(Vec<DeviceReport>),
     /// Answer to [`Question::Ports`].
     Ports(Vec<HostRow>),
+    /// Answer to [`Question::Load`].
+    Load(Vec<Option<u32>>),
+    /// Answer to [`Question::Sent`].
+    Sent(Vec<Sent>),
     /// Note of a plugin: this container was removed while no daemon ran.
     Left(DetachRequest),
 }

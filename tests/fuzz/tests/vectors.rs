@@ -430,7 +430,7 @@ fn a_state_directory_as_a_whole() {
 
 #[test]
 fn the_report_of_a_detour_keeps_its_format() {
-    let golden = include_str!("../../vectors/detour.json").trim_end();
+    let golden = include_str!("../../vectors/0.7.0/detour.json").trim_end();
     let reached: Reached = serde_json::from_str(golden).unwrap();
     assert_eq!(serde_json::to_string(&reached).unwrap(), golden);
 }

@@ -132,9 +132,5 @@ mod tests {
     #[test]
     fn stored_row_keeps_its_format() {
         crate::vectors::unchanged::<Project>("homes.json");
-
-        let row = include_str!("../../../../tests/vectors/homes.json").trim();
-        let project: Project = serde_json::from_str(row).unwrap();
-        assert_eq!(serde_json::to_string(&project).unwrap(), row);
     }
 }

@@ -245,7 +245,7 @@ mod tests {
         let value = object.encode(Default::default());
 
         let text = format!("    {}\n", data_encoding::HEXLOWER.encode(&value));
-        let golden = include_str!("../../../../tests/vectors/unreleased.txt");
+        let golden = include_str!("../../../../tests/vectors/0.7.0/values.txt");
         assert!(golden.contains(&text), "{text}");
         let read = Object::decode(Kind::PROJECT_FILE, &NodeId([1; 32]), &object.key(), &value);
         assert_eq!(read.unwrap().0, object);

@@ -15,7 +15,9 @@ use weft_model::diagnostics::{
     DetailsPart, Observations, PathCheck, PathRole, Question, Readers, Step,
 };
 use weft_model::events::Event;
-use weft_model::objects::{DetachRequest, DeviceRow, Presence, Span, UnmatchedRow, Which};
+use weft_model::objects::{
+    BackendPorts, DetachRequest, DeviceRow, Presence, Sent, Span, UnmatchedRow, Which,
+};
 use weft_model::ports::rows::{Closure, HostRow, Opening, PortState, Publication};
 use weft_model::reach::Traffic;
 use weft_model::routing::Routes;
@@ -66,6 +68,10 @@ fn questions() -> Vec<Question> {
         })
     });
     let [(_, rule), ..] = crate::records::rules();
+    let backends = vec![BackendPorts {
+        ip: WEB,
+        ports: Span::new(Proto::Tcp, 80, 2),
+    }];
     let others = [
         Question::Events { after: 41 },
         Question::Paths { after: None },
@@ -101,6 +107,10 @@ fn questions() -> Vec<Question> {
             after: ports().pop().map(Box::new),
         },
         Question::Map { after: Some(7) },
+        Question::Load {
+            backends: backends.clone(),
+        },
+        Question::Sent { backends },
         Question::Bench(FarEnd {
             from: WEB,
             key: "0123456789abcdef".repeat(2),
@@ -146,11 +156,11 @@ fn answers() -> Vec<Json> {
         text: "nothing listens at port 8080".to_owned(),
         fault: (!ok).then(|| "no-listener".to_owned()),
         since: (!ok).then_some(1_800_000_000),
-        repair_by: None,
+        repair_by: (!ok).then(|| "host-1".to_owned()),
         repair: (!ok).then(|| "weft run --name web -- CMD".to_owned()),
     };
     let reached = |by: Option<&str>| Reached {
-        detour: None,
+        detour: by.map(|_| "the direct path loses 10 %".to_owned()),
         to: identity(2).id().short(),
         by: by.map(str::to_owned),
         relay: by.map(|_| identity(3).id().short()),
@@ -180,6 +190,11 @@ fn answers() -> Vec<Json> {
         refused: true,
         ..unmatched[0].clone()
     };
+    let qualified = UnmatchedRow {
+        rule: crate::records::qualified_rule(),
+        counted_as: Some(unmatched[0].rule.clone()),
+        ..unmatched[0].clone()
+    };
     let devices = [
         (Presence::Connected, Some(12)),
         (Presence::Disconnected, Some(600)),
@@ -205,8 +220,14 @@ fn answers() -> Vec<Json> {
         Json::Open(17),
         Json::Unmatched(unmatched.into()),
         Json::Unmatched(vec![refused]),
+        Json::Unmatched(vec![qualified]),
         Json::Devices(devices.into()),
         Json::Ports(ports()),
+        Json::Load(vec![Some(17), None]),
+        Json::Sent(vec![Sent {
+            total: 40,
+            refused: 2,
+        }]),
         Json::Bench(Served { port: 40_001 }),
         Json::Routes(vec![Routes {
             endpoints: vec![ENDPOINT],

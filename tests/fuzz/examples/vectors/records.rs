@@ -1,6 +1,6 @@
 //! One record of every kind, alive and deleted, and one of every kind of the roster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::num::NonZeroU16;
 
@@ -97,6 +97,13 @@ pub(crate) fn rules() -> [(&'static str, Rule); 5] {
     })
 }
 
+pub(crate) fn qualified_rule() -> Rule {
+    Rule {
+        from: "shop/web".parse().expect("a client"),
+        to: "shop/db:5432".parse().expect("servers"),
+    }
+}
+
 /// A project with a service in every state.
 fn project() -> ProjectPart {
     let states = [
@@ -154,9 +161,8 @@ fn reservations() -> [(&'static str, Object); 4] {
     ]
 }
 
-/// The records that 0.6.0 added. The tests of the vectors state their fields.
-fn added_by_0_6_0() -> impl Iterator<Item = (&'static str, Object)> {
-    let values = include_str!("../../../vectors/0.6.0/values.txt");
+/// The records in a version's `values.txt`. The tests that read this file state their fields.
+fn added(values: &'static str) -> impl Iterator<Item = (&'static str, Object)> {
     let titles = values.lines().filter_map(|line| line.strip_prefix("# "));
     titles.zip(read(values)).filter_map(|(title, entry)| {
         let name = entry.name.strip_prefix("record ")?;
@@ -291,8 +297,10 @@ fn objects() -> Vec<(&'static str, Object)> {
         ("part of a project", Object::ProjectPart(project())),
     ];
     objects.extend(reservations());
-    objects.extend(added_by_0_6_0());
+    objects.extend(added(include_str!("../../../vectors/0.6.0/values.txt")));
+    objects.extend(added(include_str!("../../../vectors/0.7.0/values.txt")));
     objects.extend(rules().map(|(name, rule)| (name, Object::Rule(rule))));
+    objects.push(("rule within a project", Object::Rule(qualified_rule())));
     objects
 }
 
@@ -342,8 +350,11 @@ pub(crate) fn entries(played: &Played) -> Vec<Entry> {
         &service(9090),
         changed.expect("it fits"),
     );
+    // Two versions of one object have one tombstone.
+    let mut removed = BTreeSet::new();
     for (name, object) in &objects {
-        if !matches!(object.kind(), Kind::GRANT) {
+        let is_first = removed.insert((object.kind(), object.key()));
+        if is_first && object.kind() != Kind::GRANT {
             let gone = own.remove(object.kind(), &object.key(), &host, NOON);
             note(
                 &format!("{name}, gone"),

@@ -526,7 +526,7 @@ mod tests {
             slow_start_secs: Some(30),
         });
         let extras = ServiceExtras::next(None, BORN, &service).unwrap();
-        let golden = include_str!("../../../../../tests/vectors/unreleased.txt");
+        let golden = include_str!("../../../../../tests/vectors/0.7.0/values.txt");
         let hex = data_encoding::HEXLOWER.encode(&extras.encode());
         assert!(golden.contains(&format!(" 01{hex}\n")), "{hex}");
         let read = ServiceExtras::decode(extras.name.clone(), &extras.encode());
