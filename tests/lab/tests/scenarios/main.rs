@@ -86,6 +86,7 @@ mod readdressed;
 mod records;
 mod rekeying;
 mod released;
+mod released_state;
 mod removal;
 mod repairs;
 mod report;
