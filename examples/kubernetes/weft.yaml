@@ -78,7 +78,7 @@ spec:
       containers:
         - name: weft
           # Built by packaging/image. Import it on each node, or push it to your registry and name that here.
-          image: localhost/weft:0.7.0
+          image: localhost/weft:0.8.0
           args: [kubernetes-node]
           env:
             - {name: WEFT_DOCKER, value: "off"}
