@@ -2,7 +2,9 @@
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
-use std::io::{self, IsTerminal, Read};
+use std::fs::File;
+use std::io::{self, BufReader, IsTerminal, Read};
+use std::os::fd::AsFd;
 use std::process::{ExitCode, Output, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -13,6 +15,7 @@ use weft_model::command;
 use weft_model::shell::quoted;
 
 use super::host::Host;
+use super::shell::skip_greeting;
 use super::ssh::Ssh;
 use crate::show;
 
@@ -206,12 +209,12 @@ fn run_on(
     words.extend(request.words.iter().cloned());
 
     let input = piped_input(request, password, replay);
-    let mut command = host.shell.command(&encoded(&words), has_terminal);
+    let mut command = match has_terminal {
+        true => host.shell.command(&encoded(&words), true),
+        false => host.shell.piped(&encoded(&words)),
+    };
     if input.is_some() {
         command.stdin(Stdio::piped());
-    }
-    if request.collects() {
-        command.stdout(Stdio::piped());
     }
 
     let mut child = command.spawn().context("can't run ssh")?;
@@ -219,7 +222,27 @@ fn run_on(
         // Nothing waits for this thread, because the command can end before its input.
         std::thread::spawn(move || io::copy(&mut input, &mut pipe));
     }
-    Ok(child.wait_with_output()?)
+
+    let mut stdout = Vec::new();
+    if let Some(mut output) = child.stdout.take().map(BufReader::new) {
+        skip_greeting(&mut output)?;
+        if request.collects() {
+            output.read_to_end(&mut stdout)?;
+        } else {
+            // `Stdout` would hold back a line without its end, such as a prompt.
+            let mut own = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+            match io::copy(&mut output, &mut own) {
+                // Closing ssh's output passes this on to the command.
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
+                copied => drop(copied.context("can't write the output")?),
+            }
+        }
+    }
+    Ok(Output {
+        status: child.wait()?,
+        stdout,
+        stderr: Vec::new(),
+    })
 }
 
 /// Returns the input of one host, or `None` if ssh reads standard input itself.

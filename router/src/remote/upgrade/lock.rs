@@ -9,6 +9,7 @@ use weft_model::shell::quoted;
 
 use crate::remote::host::Host;
 use crate::remote::report;
+use crate::remote::shell::skip_greeting;
 
 /// Contains the process id of the last holder.
 const FILE: &str = "/run/weft-upgrade.lock";
@@ -27,8 +28,8 @@ impl Lock {
     pub(super) fn take(host: &Host<'_>) -> anyhow::Result<Self> {
         let (sudo, password) = host.sudo();
         let hold = format!("{sudo}sh -c {} {FILE}", quoted(HOLD));
-        let mut command = host.shell.command(&hold, false);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut command = host.shell.piped(&hold);
+        command.stdin(Stdio::piped());
         let mut lock = Self(command.spawn().context("can't lock the host")?);
 
         match lock.answer(password).as_deref() {
@@ -50,13 +51,10 @@ impl Lock {
     fn answer(&mut self, password: &str) -> Option<String> {
         self.0.stdin.as_mut()?.write_all(password.as_bytes()).ok()?;
 
-        // A login shell can print other lines first.
-        let output = BufReader::new(self.0.stdout.as_mut()?);
-        let mut lines = output.split(b'\n').map_while(Result::ok);
-        lines.find_map(|line| {
-            let line = String::from_utf8_lossy(&line);
-            Some(line.split_once("lock=")?.1.to_owned())
-        })
+        let mut output = BufReader::new(self.0.stdout.as_mut()?);
+        skip_greeting(&mut output).ok()?;
+        let line = output.lines().next()?.ok()?;
+        line.strip_prefix("lock=").map(str::to_owned)
     }
 }
 
