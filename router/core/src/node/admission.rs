@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::entry::meta::{Meta, Welcome};
 use super::io::{Answer, NodeConfig};
+use super::naming::admitted_name;
 use super::peers::Peers;
 use super::replica::Replica;
 use crate::crypto::Random;
@@ -227,7 +228,13 @@ impl Admissions {
     }
 
     /// Signs the admission of a node, or refuses the node if the roster can't take it.
-    pub(super) fn admit(&mut self, request: &JoinRequest, replica: &mut Replica) -> Option<Issued> {
+    pub(super) fn admit(
+        &mut self,
+        request: &JoinRequest,
+        replica: &mut Replica,
+        peers: &Peers,
+    ) -> Option<Issued> {
+        let name = admitted_name(&request.name, replica, peers);
         // The issuer signed the token's rights itself, so they prove nothing.
         let rights = replica
             .rights()
@@ -236,7 +243,7 @@ impl Admissions {
             &replica.me,
             request.id,
             request.noise_key,
-            request.name.clone(),
+            name,
             rights.and(request.token.rights()),
         );
 

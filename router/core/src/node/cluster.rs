@@ -25,9 +25,9 @@ use super::cleanup::{Cleanup, spare_lost_records};
 use super::commands::occupancy::Occupancy;
 use super::durable::Writing;
 use super::entry::meta::{Meta, MetaError};
-use super::io::{Answer, Input, Named, NodeConfig, Output, TableSize, fail};
+use super::io::{Answer, Input, NodeConfig, Output, TableSize, fail};
 use super::lifecycle::Lifecycle;
-use super::naming::{follow_machine_name, own_name};
+use super::naming::{choose_name, follow_machine_name};
 use super::pause::Pause;
 use super::peers::Peers;
 use super::removal::Removals;
@@ -98,7 +98,7 @@ impl Cluster {
     )]
     pub(super) fn new(
         me: Identity,
-        config: NodeConfig,
+        mut config: NodeConfig,
         generation: Generation,
         meta: Meta,
         stored: &Stored,
@@ -113,16 +113,7 @@ impl Cluster {
         let mut catalog = Catalog::new(id, meta.cluster, plan, generation);
         catalog.restore(stored, wall.micros(now));
 
-        let (name, naming) = own_name(&config, &catalog, &meta, stored, &id);
-        let config = NodeConfig {
-            // From now on `named` says whether the node follows the machine's name.
-            named: match config.named {
-                Named::ByMachine if name == config.name => Named::ByMachine,
-                _ => Named::ByPerson,
-            },
-            name,
-            ..config
-        };
+        let naming = choose_name(&mut config, &catalog, &meta, stored, &id);
 
         let session_config = SessionConfig {
             cluster: meta.cluster,

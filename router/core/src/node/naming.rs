@@ -1,8 +1,12 @@
 //! The node's name: the last one that an administrator set, or else the machine's name, which the
-//! node then follows.
+//! node then follows. Machines from one image get numbers when they are admitted: `debian-2`.
+
+use std::collections::BTreeSet;
 
 use super::entry::meta::Meta;
 use super::io::{Named, NodeConfig};
+use super::peers::Peers;
+use super::replica::Replica;
 use crate::catalog::Catalog;
 use crate::store::{Batch, Stored, Table};
 use weft_model::{Label, NodeId, NodeName};
@@ -10,35 +14,80 @@ use weft_model::{Label, NodeId, NodeName};
 /// Key of a row with the machine's name while the node follows it. The row is empty once an
 /// administrator has named the node.
 const FOLLOWED: &[u8] = b"machine-name";
+/// Length of the longest name (RFC 1035 §2.3.4).
+const MAX_LABEL: usize = 63;
 
-/// Chooses the node's name at its start. Returns it with the row to store.
-pub(super) fn own_name(
-    config: &NodeConfig,
+/// Returns the name under which a member admits a node. A member that is down does not hold its
+/// name, because the new node may be the same machine after a new installation.
+pub(super) fn admitted_name(wanted: &NodeName, replica: &Replica, peers: &Peers) -> NodeName {
+    let mut names = BTreeSet::new();
+    let mut is_taken = false;
+    for member in replica.roster().members() {
+        let record = replica.catalog.node(&member.id);
+        let name = record.map_or(&member.name, |info| &info.name);
+        names.insert(name);
+        // A node without a record counts as down while it joins.
+        let is_gone = match record {
+            Some(_) => peers.is_down(&member.id),
+            None => peers.is_absent(&member.id),
+        };
+        is_taken |= name == wanted && !is_gone;
+    }
+    if !is_taken {
+        return wanted.clone();
+    }
+
+    let mut free = (2..).filter_map(|number| numbered(wanted.as_str(), number));
+    free.find(|name| !names.contains(name))
+        .unwrap_or_else(|| wanted.clone())
+}
+
+fn numbered(name: &str, number: u16) -> Option<NodeName> {
+    let suffix = format!("-{number}");
+    let stem = name.get(..MAX_LABEL - suffix.len()).unwrap_or(name);
+    Label::parse(&format!("{stem}{suffix}")).ok()
+}
+
+/// Whether `name` is the machine's name, with or without a number.
+fn is_derived(name: &NodeName, machine: &str) -> bool {
+    let number = name
+        .as_str()
+        .rsplit('-')
+        .next()
+        .and_then(|last| last.parse().ok());
+    name.as_str() == machine
+        || number.and_then(|number| numbered(machine, number)).as_ref() == Some(name)
+}
+
+/// Chooses the node's name at its start, and sets `config.named` to `ByMachine` only if the node
+/// follows the machine's name. Returns the row to store.
+pub(super) fn choose_name(
+    config: &mut NodeConfig,
     catalog: &Catalog,
     meta: &Meta,
     stored: &Stored,
     me: &NodeId,
-) -> (NodeName, Batch) {
-    let recorded = catalog.nodes().remove(me).map(|info| info.name);
-    let before = recorded
-        .or_else(|| meta.roster.member(me).map(|member| member.name.clone()))
-        .unwrap_or_else(|| config.name.clone());
-
+) -> Batch {
     let followed = stored.get(Table::Cluster, &[FOLLOWED]);
-    let follows = match followed {
-        Some(name) => name == before.as_str().as_bytes(),
-        // An earlier version did not store the row.
-        None => before == config.name,
-    };
+    let recorded = catalog.node(me).map(|info| &info.name);
+    let admitted = meta.roster.member(me).map(|member| &member.name);
+    let before = recorded.or(admitted).unwrap_or(&config.name).clone();
 
+    let machine = config.name.clone();
+    let former_machine = followed.map_or(machine.as_str().into(), String::from_utf8_lossy);
     match config.named {
-        Named::ByPerson => (config.name.clone(), note(followed, b"")),
-        Named::ByMachine if follows => {
-            let name = config.name.clone();
-            let batch = note(followed, name.as_str().as_bytes());
-            (name, batch)
+        Named::ByPerson => note(followed, b""),
+        Named::ByMachine if is_derived(&before, &former_machine) => {
+            if former_machine == machine.as_str() {
+                config.name = before;
+            }
+            note(followed, machine.as_str().as_bytes())
         }
-        Named::ByMachine | Named::ByNobody => (before, Batch::new()),
+        Named::ByMachine | Named::ByNobody => {
+            config.name = before;
+            config.named = Named::ByPerson;
+            Batch::new()
+        }
     }
 }
 
@@ -64,6 +113,15 @@ fn note(before: Option<&[u8]>, followed: &[u8]) -> Batch {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn numbered_name_fits_and_is_recognized() {
+        for machine in ["debian", "ip-172-20-0-5", &"x".repeat(MAX_LABEL)] {
+            let name = numbered(machine, 12).unwrap();
+            assert!(name.as_str().ends_with("-12") && is_derived(&name, machine));
+            assert!(!is_derived(&name, "other") && !is_derived(&name, ""));
+        }
+    }
 
     #[test]
     fn the_name_is_written_only_if_it_changed() {
