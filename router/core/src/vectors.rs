@@ -1,7 +1,8 @@
-//! Test data: golden bytes of formats that 0.5.0 added.
+//! Test data: golden bytes of formats.
 
 use data_encoding::HEXLOWER;
 
+pub(crate) const UNRELEASED: &str = include_str!("../../../tests/vectors/unreleased.txt");
 const VALUES: &str = include_str!("../../../tests/vectors/0.5.0/values.txt");
 
 /// The value of the stored row with this key.

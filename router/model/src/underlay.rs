@@ -2,6 +2,7 @@
 //! and the control socket share.
 
 mod name;
+mod scope;
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -11,6 +12,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 pub use name::{HostName, MAX_NAMES, NAMES_LABEL, NotAHostName};
+pub use scope::{Scope, of_each_scope};
 
 /// Address of a host and transport for datagrams to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -36,6 +36,7 @@ use crate::store::{Batch, Stored};
 use numbers::Numbers;
 use outages::Outages;
 use reflexive::Reflexive;
+pub(super) use reflexive::Sighting;
 use unheard::Unheard;
 use weft_model::underlay::UnderlayAddr;
 use weft_model::warning::ClusterWarning;
@@ -75,7 +76,7 @@ pub(super) struct Peers {
     returning: BTreeSet<NodeId>,
     /// Source address of this host for each peer address. Only the `vxlan` carrier needs it.
     path_source: BTreeMap<SocketAddr, IpAddr>,
-    /// Addresses that DNS has for unreachable members.
+    /// Addresses that DNS or the user has for unreachable members.
     found: BTreeMap<NodeId, Vec<UnderlayAddr>>,
     /// Addresses at which peers see this node.
     reflexive: Reflexive,
@@ -109,7 +110,7 @@ impl Peers {
             returning: BTreeSet::new(),
             path_source: BTreeMap::new(),
             found: BTreeMap::new(),
-            reflexive: Reflexive::default(),
+            reflexive: Reflexive::restore(stored),
         }
     }
 

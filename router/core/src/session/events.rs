@@ -119,6 +119,9 @@ pub enum SessionEvent {
         peer: NodeId,
         /// Differs from the host's own address behind a NAT.
         addr: SocketAddr,
+        path: Path,
+        /// That is the path in use.
+        is_current: bool,
     },
     /// A control message arrived.
     Frame { peer: NodeId, message: Message },

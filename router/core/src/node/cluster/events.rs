@@ -5,6 +5,7 @@ use crate::membership::MembershipEvent;
 #[cfg(feature = "mutations")]
 use crate::mutation::{self, Mutation};
 use crate::node::io::Output;
+use crate::node::peers::Sighting;
 use crate::node::requests::Caller;
 use crate::node::time::may_have_queued;
 use crate::session::SessionEvent;
@@ -68,12 +69,25 @@ impl Cluster {
         match event {
             SessionEvent::Send { to, datagram } => out.push(Output::Send { to, datagram }),
             SessionEvent::Relay { by, to, datagram } => self.peers.relay(now, &by, &to, &datagram),
-            SessionEvent::SeenAt { peer, addr } => {
-                let has_changed = self.peers.on_seen_at(peer, addr, &self.config.underlay);
-                self.choose_sparse(now);
-                if has_changed {
-                    self.write_node_info(now, out);
+            SessionEvent::SeenAt {
+                peer,
+                addr,
+                path,
+                is_current,
+            } => {
+                if is_current {
+                    self.peers.detect_nat(peer, addr, &self.config.underlay);
+                    self.choose_sparse(now);
                 }
+                let seen = Sighting {
+                    addr,
+                    witness: peer,
+                    rights: self.replica.roster().rights_of(&peer),
+                };
+                let changed = self
+                    .peers
+                    .on_seen_at(now, path, seen, &self.config.underlay);
+                self.store_addresses(now, changed, out);
             }
             SessionEvent::Accepting { transport, .. } => {
                 self.peers.add_receiver(transport);

@@ -136,6 +136,10 @@ impl Cluster {
 
         if newest != *self.replica.meta.secrets.latest() {
             self.writing.store(self.admissions.void_invitations(), out);
+            let dropped = self
+                .peers
+                .drop_addresses_of_former(self.replica.roster(), true);
+            self.store_addresses(now, dropped, out);
         }
         let secrets = secrets_to_accept(&newest, &self.replica);
         if secrets != self.replica.meta.secrets {

@@ -9,6 +9,8 @@ use crate::node::cleanup::{
 use crate::node::durable::Then;
 use crate::node::entry::meta::generation_batch;
 use crate::node::io::Output;
+use crate::roster::Rights;
+use crate::store::Batch;
 use crate::sync::Past;
 use crate::thresholds::Thresholds;
 use weft_model::objects::{Abilities, Endpoint, Kind, NodeInfo, Object};
@@ -188,6 +190,10 @@ impl Cluster {
         self.check_older_rosters(out);
         self.space.recheck_removals();
         self.remove_vanished(now, out);
+        let dropped = self
+            .peers
+            .drop_addresses_of_former(self.replica.roster(), false);
+        self.store_addresses(now, dropped, out);
 
         // Endpoints come and go, and with them the addresses that voters should lock.
         self.space.wake(now);
@@ -216,6 +222,19 @@ impl Cluster {
         self.request_shares(now);
     }
 
+    /// Stores and publishes a change of the addresses at which peers reach this node.
+    pub(super) fn store_addresses(
+        &mut self,
+        now: Now,
+        change: Option<Batch>,
+        out: &mut Vec<Output>,
+    ) {
+        if let Some(batch) = change {
+            self.writing.store(batch, out);
+            self.write_node_info(now, out);
+        }
+    }
+
     pub(super) fn write_node_info(&mut self, now: Now, out: &mut Vec<Output>) {
         if !self.lifecycle.is_ready() || self.lifecycle.is_leaving() {
             return;
@@ -224,11 +243,11 @@ impl Cluster {
         let info = NodeInfo {
             name: self.config.name.clone(),
             host_addrs: self.config.host_addrs.iter().copied().take(8).collect(),
-            underlay: self.peers.own_addresses(&self.config.underlay),
+            underlay: self.peers.own_addresses(&self.config.underlay, Rights(0)),
             tcp_port: self.config.tcp_port,
             caps: Abilities::announced().0,
         };
-        // The record always fits: eight addresses of each kind, two that peers see, and one name.
+        // The record always fits: eight addresses of each kind, four that peers see, and one name.
         let _ = self.put(now, &Object::NodeInfo(info), Vec::new(), out);
         let key = Object::NoiseKey(self.replica.me.noise_public());
         let _ = self.put(now, &key, Vec::new(), out);

@@ -1,5 +1,6 @@
 //! Creates invitations.
 
+use std::cmp::Reverse;
 use std::net::SocketAddr;
 
 use crate::crypto::Random;
@@ -8,17 +9,15 @@ use crate::node::peers::Peers;
 use crate::node::replica::Replica;
 use crate::roster::Rights;
 use crate::session::Trust;
-use crate::token::{Token, TokenBody, TokenMember};
+use crate::token::{MAX_ADDRESSES, MAX_MEMBERS, Token, TokenBody, TokenMember};
 use weft_model::control::TokenRequest;
-use weft_model::objects::Abilities;
-use weft_model::underlay::HostName;
+use weft_model::objects::{Abilities, NodeInfo};
+use weft_model::public::is_public;
+use weft_model::underlay::{HostName, of_each_scope};
 use weft_model::{ErrorKind, NodeId};
 
 /// Longest lifetime of a token: thirty days.
 const MAX_TTL_SECS: u64 = 30 * 24 * 3600;
-/// Most members, and addresses per member, in a token. More would not fit into a handshake.
-const TOKEN_MEMBERS: usize = 5;
-const TOKEN_ADDRESSES: usize = 4;
 
 /// `issued_at` is the cluster's time, in seconds since 1970.
 pub(in crate::node) fn mint_token(
@@ -43,7 +42,9 @@ pub(in crate::node) fn mint_token(
         current.map_err(CommandError::conflict)?;
     }
 
-    let limit = limit_of(request, replica.rights());
+    let rights = rights_of(request, replica.rights());
+    let is_limited = rights != Rights::ALL || request.ephemeral;
+    let limit = is_limited.then(|| TokenMember::limiting(rights, request.ephemeral));
     if limit.is_some() {
         peers.require(Abilities::POLICY, replica)?;
     }
@@ -55,7 +56,7 @@ pub(in crate::node) fn mint_token(
         issued_at,
         expires_at: issued_at + request.ttl_secs,
         uses: if request.reusable { 0 } else { request.uses },
-        members: token_members(limit, config, replica, peers),
+        members: token_members(limit, rights, config, replica, peers),
     };
     let has_address = body
         .members
@@ -71,8 +72,8 @@ pub(in crate::node) fn mint_token(
         .map_err(|error| CommandError::new(ErrorKind::Internal, error.to_string()))
 }
 
-/// Returns the entry that restricts the invited host, if it has restrictions.
-fn limit_of(request: &TokenRequest, own: Rights) -> Option<TokenMember> {
+/// Returns the rights of the invited host.
+fn rights_of(request: &TokenRequest, own: Rights) -> Rights {
     let mut rights = Rights::ALL;
     // Members before 0.6.0 don't check the issuer's rights.
     if request.no_publish || !own.has(Rights::PUBLISH) {
@@ -81,15 +82,14 @@ fn limit_of(request: &TokenRequest, own: Rights) -> Option<TokenMember> {
     if request.no_invite {
         rights = rights.without(Rights::INVITE).without(Rights::REVOKE);
     }
-
-    let is_limited = rights != Rights::ALL || request.ephemeral;
-    is_limited.then(|| TokenMember::limiting(rights, request.ephemeral))
+    rights
 }
 
-/// Members in the order in which a joining node tries them: this node first, then other live
-/// ones. A member with a DNS name is followed by an entry with that name.
+/// Members in the order in which a joining node tries them: this node first, then the live ones
+/// that are easiest to reach. A member with a DNS name is followed by an entry with that name.
 fn token_members(
     limit: Option<TokenMember>,
+    rights: Rights,
     config: &NodeConfig,
     replica: &Replica,
     peers: &Peers,
@@ -97,39 +97,64 @@ fn token_members(
     let mut members = vec![TokenMember {
         id: replica.id(),
         noise_key: replica.me.noise_public(),
-        addresses: best_addresses(&config.underlay),
+        addresses: best_addresses(&peers.own_addresses(&config.underlay, rights)),
         tcp_port: config.tcp_port,
     }];
     members.extend(config.names.iter().find_map(TokenMember::named));
 
-    let nodes = replica.catalog.nodes();
     let alive = peers.alive();
-    for keys in replica
-        .roster()
+    let roster = replica.roster();
+    let mut others: Vec<(NodeId, &NodeInfo)> = roster
         .members()
         .filter(|keys| alive.contains(&keys.id) && keys.rights.has(Rights::INVITE))
-    {
-        if let Some(info) = nodes.get(&keys.id)
-            && let Some(noise_key) = replica.roster().noise_key(&keys.id)
-        {
+        .filter_map(|keys| Some((keys.id, replica.catalog.node(&keys.id)?)))
+        .collect();
+    others.sort_by_cached_key(|(_, info)| Reverse(Reach::of(info)));
+
+    for (id, info) in others {
+        if let Some(noise_key) = roster.noise_key(&id) {
             members.push(TokenMember {
-                id: keys.id,
+                id,
                 noise_key,
                 addresses: best_addresses(&info.underlay),
                 tcp_port: info.tcp_port,
             });
-            let names = host_names(&keys.id, replica);
+            let names = host_names(&id, replica);
             members.extend(names.iter().find_map(TokenMember::named));
         }
     }
 
-    members.truncate(TOKEN_MEMBERS - limit.iter().len());
+    members.truncate(MAX_MEMBERS - limit.iter().len());
     members.extend(limit);
     members
 }
 
+/// Evidence that a host in any network can reach a member. Later variants are stronger.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Reach {
+    Private,
+    /// A public address of a NAT, or of IPv6, which many hosts lack and home routers guard.
+    Uncertain,
+    OwnPublicIpv4,
+}
+
+impl Reach {
+    fn of(info: &NodeInfo) -> Self {
+        let public = info
+            .underlay
+            .iter()
+            .map(SocketAddr::ip)
+            .filter(|ip| is_public(*ip));
+        let each = public.map(|ip| match ip.is_ipv4() && info.host_addrs.contains(&ip) {
+            true => Self::OwnPublicIpv4,
+            false => Self::Uncertain,
+        });
+        each.max().unwrap_or(Self::Private)
+    }
+}
+
 fn best_addresses(underlay: &[SocketAddr]) -> Vec<SocketAddr> {
-    underlay.iter().copied().take(TOKEN_ADDRESSES).collect()
+    of_each_scope(underlay, MAX_ADDRESSES)
 }
 
 fn host_names(node: &NodeId, replica: &Replica) -> Vec<HostName> {

@@ -4,8 +4,9 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::Peers;
-use super::reflexive::is_usable;
+use super::reflexive::{Sighting, is_usable};
 use crate::node::replica::Replica;
+use crate::roster::{Rights, Roster};
 use crate::store::Batch;
 use weft_model::objects::NodeInfo;
 use weft_model::path::Path;
@@ -16,12 +17,17 @@ use weft_model::{NodeId, Now};
 const MAX_REMEMBERED: usize = 2;
 
 impl Peers {
-    /// Addresses at which peers may reach this node: its own ones, then those that peers see.
-    pub(in crate::node) fn own_addresses(&self, underlay: &[SocketAddr]) -> Vec<SocketAddr> {
+    /// Addresses at which peers may reach this node: its own ones, then those that peers with these
+    /// rights have seen.
+    pub(in crate::node) fn own_addresses(
+        &self,
+        underlay: &[SocketAddr],
+        rights: Rights,
+    ) -> Vec<SocketAddr> {
         let mut addresses: Vec<SocketAddr> = underlay.iter().copied().take(8).collect();
-        for addr in self.reflexive.published() {
-            if !addresses.contains(addr) {
-                addresses.push(*addr);
+        for addr in self.reflexive.kept(rights) {
+            if !addresses.contains(&addr) {
+                addresses.push(addr);
             }
         }
         addresses
@@ -36,23 +42,40 @@ impl Peers {
         self.sessions.on_moved(now, &mut self.events.sessions);
     }
 
-    /// Handles a peer's report of the address at which it sees this node. Returns whether
-    /// [`Self::own_addresses`] may have changed.
+    /// Handles a peer's report of the address at which it sees this node. Returns a batch if
+    /// [`Self::own_addresses`] has changed.
     pub(in crate::node) fn on_seen_at(
+        &mut self,
+        now: Now,
+        path: Path,
+        seen: Sighting,
+        underlay: &[SocketAddr],
+    ) -> Option<Batch> {
+        self.reflexive.note(now, path, seen, underlay)
+    }
+
+    /// Handles such a report about the path in use.
+    pub(in crate::node) fn detect_nat(
         &mut self,
         peer: NodeId,
         addr: SocketAddr,
         underlay: &[SocketAddr],
-    ) -> bool {
-        let is_own = underlay.contains(&addr) || !is_usable(addr);
-        self.sessions.set_behind_nat(&peer, !is_own);
+    ) {
+        let is_across_nat = !underlay.contains(&addr) && is_usable(addr);
+        self.sessions.set_behind_nat(&peer, is_across_nat);
+        self.reflexive.set_across_nat(peer, is_across_nat);
+    }
 
-        if is_own {
-            self.reflexive.forget(&peer);
-        } else {
-            self.reflexive.note(peer, addr);
-        }
-        self.reflexive.settle()
+    /// Forgets the addresses of this node that only former workers have seen. With
+    /// `may_be_thieves`, former administrators count too. Returns a batch if there were any.
+    pub(in crate::node) fn drop_addresses_of_former(
+        &mut self,
+        roster: &Roster,
+        may_be_thieves: bool,
+    ) -> Option<Batch> {
+        self.reflexive.drop_if(|seen| {
+            !roster.is_member(&seen.witness) && (may_be_thieves || !seen.rights.has(Rights::INVITE))
+        })
     }
 
     /// Handles a path along which the peer answers. An address that is missing in the peer's record

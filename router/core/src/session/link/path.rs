@@ -355,12 +355,18 @@ impl Link {
         self.report_mtu(before, out);
         let peer = self.peer;
         self.choose(now, self.activity(now), out);
-        if self.paths.current() == Some(from) {
+        let is_current = self.paths.current() == Some(from);
+        if is_current {
             let rtt = self.rtt();
             out.push(SessionEvent::Rtt { peer, rtt });
         }
         if let Some(addr) = seen {
-            out.push(SessionEvent::SeenAt { peer, addr });
+            out.push(SessionEvent::SeenAt {
+                peer,
+                addr,
+                path: from,
+                is_current,
+            });
         }
     }
 

@@ -190,8 +190,12 @@ impl Link {
         } else if self.reported_silent && self.unanswered.is_none() {
             // The peer is heard again, but gets no connections until it has replied.
             now.since(probe) >= KEEPALIVE_BUSY + self.paths.slack()
+        } else if self.behind_nat {
+            // Only an echo reply shows that the NAT has another address.
+            now.since(probe) >= keepalive_nat()
         } else {
-            let interval = if self.is_behind_nat() {
+            // A mapping of the peer's NAT needs regular traffic, too.
+            let interval = if self.paths.is_off_record() {
                 keepalive_nat()
             } else {
                 idle
@@ -294,12 +298,6 @@ impl Link {
             && self.is_carrying(now)
             && (now.since(self.last_seen) >= POLL || self.owes_reply_for(now, KEEPALIVE_UNANSWERED))
             && self.paths.rtt().smoothed().is_some()
-    }
-
-    /// Whether one of both sides is reached at an address that is not in its record. Only regular
-    /// traffic keeps that mapping alive.
-    fn is_behind_nat(&self) -> bool {
-        self.behind_nat || self.paths.is_off_record()
     }
 
     /// How long the peer has owed a reply.
