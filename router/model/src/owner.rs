@@ -182,10 +182,9 @@ impl HostAddresses {
     pub fn of(view: &View, member: NodeId, is_node: bool) -> Self {
         let own = view.member(&member).into_iter();
         let own = own.flat_map(|member| &member.host_addrs);
-        let advertised = view.advertised.iter().filter(|(_, id)| **id == member);
 
-        let all = own.chain(advertised.map(|(ip, _)| ip));
-        let (certain, ambiguous) = all.copied().partition(|ip| is_certain(*ip, is_node));
+        let all = own.copied().chain(view.advertised_by(member));
+        let (certain, ambiguous) = all.partition(|ip| is_certain(*ip, is_node));
         Self { certain, ambiguous }
     }
 }
@@ -250,7 +249,7 @@ mod tests {
         let mut view = view();
         let far = view.members[2].id;
         let [public, nat] = [[192, 0, 2, 2], [198, 51, 100, 7]].map(IpAddr::from);
-        view.advertised.insert(nat, far);
+        view.advertised.insert(nat, [far].into());
 
         let of_member = HostAddresses::of(&view, far, false);
         assert_eq!(of_member.certain, [public, nat]);

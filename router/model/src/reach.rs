@@ -380,7 +380,7 @@ fn outside<'a>(
     let here = from.node();
     let owners = view.members.iter().filter(|m| m.host_addrs.contains(&to));
     let owner = owners.min_by_key(|member| Some(member.id) != here);
-    let Some(host) = owner.or_else(|| view.member(view.advertised.get(&to)?)) else {
+    let Some(host) = owner.or_else(|| view.member(view.advertised.get(&to)?.last()?)) else {
         return Ok(Destination::Outside);
     };
 
@@ -570,15 +570,11 @@ fn to_published(
             }
 
             let own = view.member(&from.node).into_iter();
-            let advertised = view
-                .advertised
-                .iter()
-                .filter(|(_, node)| **node == from.node);
             let mut sources = own
-                .flat_map(|m| &m.host_addrs)
-                .chain(advertised.map(|(ip, _)| ip));
+                .flat_map(|m| m.host_addrs.iter().copied())
+                .chain(view.advertised_by(from.node));
             service.spec.publish_from.is_none()
-                || sources.any(|ip| ip.is_ipv4() == to.is_ipv4() && service.is_published_for(*ip))
+                || sources.any(|ip| ip.is_ipv4() == to.is_ipv4() && service.is_published_for(ip))
         }
     };
 

@@ -25,7 +25,9 @@ use crate::objects::{
 use crate::objects::{ClosedPorts, services_of_containers, unrecorded_services};
 use crate::objects::{Endpoint, ManualName, Member, NetworkView, Rule, Service};
 use crate::path::{Path, PathInfo};
+use crate::public::is_public;
 use crate::sorted_diff::{Change, differing};
+use crate::underlay::Scope;
 use crate::waits::{Usage, Wait};
 use crate::warning::ClusterWarning;
 use crate::{AddressPlan, ClusterId, EndpointId, NodeId, NodeName, Now};
@@ -109,8 +111,8 @@ pub struct View {
     /// key of the record.
     pub policy_writers: BTreeMap<(Kind, Vec<u8>), NodeId>,
     /// Addresses at which members can be reached although no interface has them, such as public
-    /// ones of a cloud's NAT.
-    pub advertised: BTreeMap<IpAddr, NodeId>,
+    /// ones of a cloud's NAT. The members behind one router share its address.
+    pub advertised: BTreeMap<IpAddr, BTreeSet<NodeId>>,
     /// Shortest round trips to peers, without small and short changes. They are measured only
     /// while a service prefers near backends.
     pub distances: BTreeMap<NodeId, Duration>,
@@ -396,7 +398,27 @@ impl View {
     pub fn member_addresses(&self) -> BTreeMap<IpAddr, NodeId> {
         let members = self.members.iter().rev().chain(self.me());
         let own = members.flat_map(|m| m.host_addrs.iter().map(|ip| (*ip, m.id)));
-        self.advertised.clone().into_iter().chain(own).collect()
+        let advertised = self.advertised.iter();
+        let advertised = advertised.filter_map(|(ip, ids)| Some((*ip, *ids.last()?)));
+        advertised.chain(own).collect()
+    }
+
+    pub fn advertised_by(&self, member: NodeId) -> impl Iterator<Item = IpAddr> {
+        let all = self.advertised.iter();
+        all.filter_map(move |(ip, ids)| ids.contains(&member).then_some(*ip))
+    }
+
+    /// Returns the public addresses that lead to a member through a NAT.
+    pub fn nat_addresses(&self, member: &Member) -> Vec<IpAddr> {
+        // Peers also see temporary IPv6 addresses, which are missing in `host_addrs`.
+        let has_own = |ip: &IpAddr| {
+            let mut own = member.host_addrs.iter();
+            own.any(|own| Scope::of(*own) == Scope::of(*ip))
+        };
+        let addresses = self.advertised_by(member.id);
+        addresses
+            .filter(|ip| is_public(*ip) && !has_own(ip))
+            .collect()
     }
 
     /// The endpoints of the hosts with this name.

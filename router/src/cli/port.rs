@@ -19,7 +19,9 @@ pub(crate) enum PortCommand {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Each host reports the ports that it serves. (public) marks a host that serves a port at a public
-address of one of its interfaces. Firewalls are not considered.
+address of one of its interfaces. (NAT) marks a host whose public address is that of a NAT: a cloud
+forwards all ports to the host, and a home router only those that you have set up. Firewalls are
+not considered.
 
 Examples:
   weft port ls

@@ -54,8 +54,9 @@ fn listed(items: &[String], empty: &str) -> String {
 
 fn open_host(OnHost { host, state }: &OnHost<Opening>) -> String {
     let public = state.public.then(|| "public".to_owned());
+    let nat = state.nat.then(|| "NAT".to_owned());
     let addresses = state.only_at.iter().map(IpAddr::to_string);
-    let details: Vec<String> = public.into_iter().chain(addresses).collect();
+    let details: Vec<String> = public.into_iter().chain(nat).chain(addresses).collect();
     if details.is_empty() {
         host.clone()
     } else {

@@ -20,16 +20,18 @@ use weft_model::view::{Admitted, Away, Blocked, PeerView};
 use weft_model::{EndpointId, Generation, NodeId, Now, PeerNumber, wire};
 
 /// Underlay addresses that members advertise, but that are not their hosts' own.
-pub(super) fn advertised(replica: &Replica) -> BTreeMap<IpAddr, NodeId> {
+pub(super) fn advertised(replica: &Replica) -> BTreeMap<IpAddr, BTreeSet<NodeId>> {
     let members = replica.roster().members();
     let infos = members.filter_map(|member| Some((member.id, replica.catalog.node(&member.id)?)));
-    let addresses = infos.flat_map(|(id, info)| {
+
+    let mut advertised: BTreeMap<IpAddr, BTreeSet<NodeId>> = BTreeMap::new();
+    for (id, info) in infos {
         let addresses = info.underlay.iter().map(SocketAddr::ip);
-        addresses
-            .filter(|ip| !info.host_addrs.contains(ip))
-            .map(move |ip| (ip, id))
-    });
-    addresses.collect()
+        for ip in addresses.filter(|ip| !info.host_addrs.contains(ip)) {
+            advertised.entry(ip).or_default().insert(id);
+        }
+    }
+    advertised
 }
 
 pub(super) fn admissions(replica: &Replica) -> BTreeMap<NodeId, Admitted> {

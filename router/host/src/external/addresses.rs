@@ -80,7 +80,7 @@ pub(super) fn by_version(usable: &[IpAddr], current: &[IpAddr]) -> Vec<Vec<IpAdd
 /// at other sites. `is_trusted`: the user has typed the address, or the target has had it before.
 pub(super) fn may_be_member(view: &View, peers: &[PeerView], ip: IpAddr, is_trusted: bool) -> bool {
     let mut owners = view.members.iter().filter(|member| {
-        member.host_addrs.contains(&ip) || view.advertised.get(&ip) == Some(&member.id)
+        member.host_addrs.contains(&ip) || view.advertised_by(member.id).any(|own| own == ip)
     });
 
     owners.any(|owner| {

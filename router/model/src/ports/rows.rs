@@ -61,6 +61,10 @@ pub struct OnHost<T> {
 pub struct Opening {
     /// The port is open at a public address of one of the host's interfaces.
     pub public: bool,
+    /// A NAT has a public address for the host. Whether it forwards the port is unknown. Only
+    /// [`combine`] sets it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub nat: bool,
     /// The only addresses at which the host serves a port that is published at all addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub only_at: Vec<IpAddr>,
@@ -89,6 +93,26 @@ pub struct HostRow {
     #[serde(flatten)]
     pub publication: Publication,
     pub state: PortState,
+}
+
+impl HostRow {
+    /// Returns the row of a host for which a NAT has these public addresses.
+    fn behind(&self, outside: &[IpAddr]) -> Self {
+        let mut row = self.clone();
+        if let PortState::Open(opening) = &mut row.state {
+            let only_at = row.publication.address.iter().chain(&opening.only_at);
+            let mut only_at = only_at.peekable();
+            let is_target = |ip: &IpAddr| {
+                let has_version = outside.iter().any(|nat| nat.is_ipv4() == ip.is_ipv4());
+                has_version && !ip.is_loopback() && !is_public(*ip)
+            };
+            opening.nat = match only_at.peek() {
+                None => !outside.is_empty(),
+                Some(_) => only_at.any(is_target),
+            };
+        }
+        row
+    }
 }
 
 /// Returns the rows of this host's table in order. `allowed` has the only addresses at which the
@@ -144,6 +168,7 @@ fn opening(claim: &Claim<'_>, addresses: Option<Vec<IpAddr>>, is_public_host: bo
     let Some(mut addresses) = addresses else {
         return Opening {
             public: is_public_host,
+            nat: false,
             only_at: Vec::new(),
         };
     };
@@ -157,6 +182,7 @@ fn opening(claim: &Claim<'_>, addresses: Option<Vec<IpAddr>>, is_public_host: bo
     addresses.truncate(MAX_ADDRESSES);
     Opening {
         public,
+        nat: false,
         only_at: addresses,
     }
 }
@@ -220,12 +246,14 @@ impl Publication {
 
 /// Combines the rows of several hosts. Consecutive ports in the same state become one row.
 pub fn combine(view: &View, hosts: &BTreeMap<NodeId, Vec<HostRow>>) -> Vec<PortRow> {
-    let mut by_publisher: BTreeMap<_, Vec<(&str, &HostRow)>> = BTreeMap::new();
+    let mut by_publisher: BTreeMap<_, Vec<(&str, HostRow)>> = BTreeMap::new();
     for member in &view.members {
+        let outside = view.nat_addresses(member);
         for row in hosts.get(&member.id).into_iter().flatten() {
             let of = &row.publication;
             let rows = by_publisher.entry((&of.leads_to, &of.service, of.address));
-            rows.or_default().push((member.name.as_str(), row));
+            rows.or_default()
+                .push((member.name.as_str(), row.behind(&outside)));
         }
     }
 
@@ -237,8 +265,8 @@ pub fn combine(view: &View, hosts: &BTreeMap<NodeId, Vec<HostRow>>) -> Vec<PortR
     all
 }
 
-fn of_publisher(view: &View, mut rows: Vec<(&str, &HostRow)>) -> Vec<PortRow> {
-    rows.sort_by_key(|(host, row)| (*host, &row.state));
+fn of_publisher(view: &View, mut rows: Vec<(&str, HostRow)>) -> Vec<PortRow> {
+    rows.sort_by(|(a, first), (b, second)| (a, &first.state).cmp(&(b, &second.state)));
 
     let mut combined: Vec<PortRow> = Vec::new();
     for ports in Span::pieces(rows.iter().map(|(_, row)| row.publication.ports)) {
@@ -258,7 +286,7 @@ fn of_publisher(view: &View, mut rows: Vec<(&str, &HostRow)>) -> Vec<PortRow> {
     combined
 }
 
-fn row_of(view: &View, ports: Span, rows: &[(&str, &HostRow)]) -> Option<PortRow> {
+fn row_of(view: &View, ports: Span, rows: &[(&str, HostRow)]) -> Option<PortRow> {
     let rows = rows.iter();
     let rows = rows.filter(|(_, row)| row.publication.ports.meets(&ports).is_some());
     let (_, first) = rows.clone().next()?;

@@ -215,6 +215,7 @@ declare namespace api {
 
   interface Opening {
     public: boolean;
+    nat?: boolean;
     only_at?: string[];
   }
 

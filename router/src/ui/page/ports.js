@@ -41,8 +41,8 @@ const portTable = (rows) => table(TITLE, ['Port', 'Leads to', 'Project', 'Open o
 const hosts = (names) => el('span', { title: names.join(', ') }, some(names, 5));
 
 /** @type {(open: api.OnHost<api.Opening>) => string} */
-function opening({ host, public: isPublic, only_at: addresses = [] }) {
-  const details = [...(isPublic ? ['public'] : []), ...addresses];
+function opening({ host, public: isPublic, nat, only_at: addresses = [] }) {
+  const details = [...(isPublic ? ['public'] : []), ...(nat ? ['NAT'] : []), ...addresses];
   return details.length ? `${host} (${details.join(', ')})` : host;
 }
 

@@ -124,6 +124,7 @@ fn ports() -> Vec<HostRow> {
     let address = IpAddr::from([192, 0, 2, 1]);
     let open = PortState::Open(Opening {
         public: true,
+        nat: false,
         only_at: vec![address],
     });
     let closed = PortState::Closed(Closure {
