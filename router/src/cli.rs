@@ -316,6 +316,7 @@ Examples:
   weft token                       one host may join within the hour
   weft token --uses 5 --ttl 1day   five hosts may
   weft token --reusable --ttl 10m  any number may, for ten minutes
+  weft token --for 203.0.113.7     behind a home router, for a rented server with this address
   weft token --worker              for a host that only runs containers
   weft token --worker --reusable --ephemeral   for hosts that come and go automatically
   ssh host2 weft up --join - <<<\"$(weft token)\"")]
@@ -346,6 +347,10 @@ pub(crate) struct TokenArgs {
     /// The hosts leave the cluster with `weft down`, and are removed when they are down for an hour
     #[arg(long)]
     pub(crate) ephemeral: bool,
+    /// Call the new host at this address or DNS name, with an optional port, so that it can join
+    /// although it reaches no member (may be repeated). The calls end after an hour
+    #[arg(long = "for", value_name = "ADDR|NAME", env = crate::remote::FOR_VARIABLE, hide_env_values = true, value_delimiter = ',')]
+    pub(crate) called: Vec<String>,
     /// After `weft restore`: don't wait for another host, because all of them are lost
     #[arg(long)]
     pub(crate) force: bool,

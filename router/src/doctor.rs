@@ -5,6 +5,7 @@ mod published;
 mod running;
 mod warning;
 
+use std::net::SocketAddr;
 use std::path::Path;
 
 use serde::Serialize;
@@ -30,6 +31,8 @@ pub(crate) struct Diagnosis {
     pub(crate) findings: Vec<Warning>,
     /// Facts that may surprise, but need no action.
     pub(crate) notes: Vec<Warning>,
+    /// Where other hosts may reach this one, as far as its interfaces and its configuration show.
+    pub(crate) addresses: Vec<SocketAddr>,
 }
 
 /// Examines this host. `config`: value of `--config`; `requested`: directories given on the command
@@ -102,6 +105,7 @@ pub(crate) fn examine(config: Option<&Path>, requested: Options) -> Diagnosis {
         running,
         findings,
         notes,
+        addresses: config.as_ref().map(here::addresses).unwrap_or_default(),
     }
 }
 

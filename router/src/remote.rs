@@ -7,7 +7,10 @@
 //!          └──────────────────────ssh──▶ h2: install, up --join - ◀──┘
 //! ```
 
+mod addresses;
+mod contact;
 mod copies;
+mod entrance;
 mod host;
 mod invitation;
 mod program;
@@ -24,6 +27,7 @@ use ssh::Ssh;
 
 use crate::show::{or_dash, table};
 
+pub(crate) use addresses::{FOR_VARIABLE, VIA_VARIABLE};
 pub(crate) use copies::Copies;
 pub(crate) use host::PROGRAMS;
 pub(crate) use run::{

@@ -90,6 +90,16 @@ impl ClientError {
             if body.kind == ErrorKind::Invalid && body.error.contains("unknown field"))
     }
 
+    /// Says what to do if the request has failed because the daemon is older than this program.
+    pub fn or_too_old(self) -> anyhow::Error {
+        match self.is_unknown_path() || self.is_unknown_field() {
+            true => {
+                anyhow::anyhow!("the running daemon is too old for this; first run: weft restart")
+            }
+            false => self.into(),
+        }
+    }
+
     pub fn is_not_running(&self) -> bool {
         matches!(self, Self::NotRunning(_))
     }
@@ -115,12 +125,7 @@ impl Client {
 
     /// GET of a path that the daemon of an earlier release lacks.
     pub fn get_recent<T: DeserializeOwned>(&self, route: &Get<T>) -> anyhow::Result<T> {
-        match self.get(route) {
-            Err(error) if error.is_unknown_path() => {
-                anyhow::bail!("the running daemon is too old for this; first run: weft restart")
-            }
-            answer => Ok(answer?),
-        }
+        self.get(route).map_err(ClientError::or_too_old)
     }
 
     pub fn get_within<T: DeserializeOwned>(

@@ -16,7 +16,7 @@ use weft_model::compose::{
     PlanRequest, ProjectState, ProjectVips, Replica, VacateRequest,
 };
 use weft_model::control::{
-    FindRequest, PeerRow, Readiness, Status, TokenReply, TokenRequest, Warning,
+    CallRequest, FindRequest, PeerRow, Readiness, Status, TokenReply, TokenRequest, Warning,
 };
 use weft_model::diagnostics::bench::{Bench, BenchRequest, Progress};
 use weft_model::diagnostics::mesh::Mesh;
@@ -54,6 +54,7 @@ pub const NODES: Get<Vec<NodeRow>> = Route::at("/v1/nodes");
 pub const PEERS: Get<Vec<PeerRow>> = Route::at("/v1/peers");
 pub const MEASURED_PEERS: Get<Vec<PeerRow>> = Route::at("/v1/peers/measured");
 pub const TOKEN: Post<TokenRequest, TokenReply> = Route::at("/v1/token");
+pub const CALL: Post<CallRequest, IgnoredAny> = Route::at("/v1/token/call");
 pub const FIND_NODES: Post<FindRequest, IgnoredAny> = Route::at("/v1/nodes/find");
 pub const REMOVE_NODE: Post<RemoveRequest, Removed> = Route::at("/v1/nodes/remove");
 pub const REKEY: Post<(), Rekeying> = Route::at("/v1/nodes/rekey");

@@ -16,8 +16,9 @@
 
 mod pasted;
 
+use std::collections::BTreeSet;
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU16;
 
 use data_encoding::BASE64URL_NOPAD;
@@ -27,7 +28,9 @@ use crate::clocks::TOLERANCE;
 use crate::crypto::{hkdf_sha256, verify};
 use crate::identity::Identity;
 use crate::rights::Rights;
+use weft_model::control::Via;
 use weft_model::digest::sha256;
+use weft_model::public::is_public;
 use weft_model::underlay;
 use weft_model::underlay::{HostName, UnderlayAddr};
 use weft_model::wire;
@@ -152,6 +155,10 @@ impl TokenMember {
         self.addresses.is_empty().then_some(name)
     }
 
+    fn is_member(&self) -> bool {
+        self.id != RIGHTS_ENTRY && self.name().is_none()
+    }
+
     /// Addresses for UDP.
     pub(crate) fn udp(&self) -> Vec<UnderlayAddr> {
         self.addresses.iter().copied().map(Into::into).collect()
@@ -181,6 +188,39 @@ pub struct TokenBody {
 }
 
 impl TokenBody {
+    /// The entries that stand for members, and not for names or rights.
+    pub fn contacts(&self) -> impl Iterator<Item = &TokenMember> {
+        self.members.iter().filter(|entry| entry.is_member())
+    }
+
+    /// Says which addresses it lacks, if a host in another network may reach none.
+    pub fn lack_of_addresses(&self) -> Option<String> {
+        let all = self.members.iter().flat_map(|entry| &entry.addresses);
+        let all: BTreeSet<IpAddr> = all.map(SocketAddr::ip).collect();
+        let (public, private): (Vec<IpAddr>, _) = all.iter().partition(|ip| is_public(**ip));
+        if private.is_empty() || public.iter().any(IpAddr::is_ipv4) || !self.names().is_empty() {
+            return None;
+        }
+
+        let listed: Vec<String> = private.iter().map(IpAddr::to_string).collect();
+        let (besides, host) = match public.is_empty() {
+            true => ("", "a host in another network"),
+            false => (" besides IPv6", "a host without IPv6 in another network"),
+        };
+        Some(format!(
+            "this invitation has only private addresses ({}){besides}; {host} needs this host's \
+             public address too: weft up --join TOKEN --via ADDRESS",
+            listed.join(", ")
+        ))
+    }
+
+    /// The UDP port of the first member. A NAT may have another one for its public addresses.
+    pub fn port(&self) -> Option<u16> {
+        let addresses = self.contacts().next()?.addresses.iter();
+        let own = addresses.min_by_key(|addr| is_public(addr.ip()));
+        own.map(SocketAddr::port)
+    }
+
     /// DNS names of its members.
     pub fn names(&self) -> Vec<(NodeId, HostName)> {
         let mut names = Vec::new();
@@ -294,6 +334,19 @@ impl Token {
             signed: signed.to_vec(),
             secret: Secret::new(secret),
         })
+    }
+
+    /// Adds addresses of its members to [`Self::body`], after their own. They are not signed, and
+    /// missing in [`Self::text`].
+    #[must_use]
+    pub fn via(mut self, via: &[Via]) -> Self {
+        let members = self.body.members.iter_mut();
+        for member in members.filter(|entry| entry.is_member()) {
+            let mut added = Via::addresses_of(&member.id, via);
+            added.retain(|addr| !member.addresses.contains(addr));
+            member.addresses.extend(added);
+        }
+        self
     }
 
     /// The token's text. It is a secret: anybody who has it can join.
@@ -437,6 +490,42 @@ mod tests {
         assert_eq!(body(2, 2).names(), []);
         let long = format!("{}.example:1", "x".repeat(60)).parse().unwrap();
         assert_eq!(TokenMember::named(&long), None);
+    }
+
+    #[test]
+    fn token_without_a_public_ipv4_address_says_so() {
+        let lack = |addresses: &[&str]| {
+            let mut body = body(1, 0);
+            body.members[0].addresses = addresses.iter().map(|at| at.parse().unwrap()).collect();
+            body.lack_of_addresses().unwrap_or_default()
+        };
+        let (private, ipv6) = ("172.20.0.5:1", "[2001:db8::5]:1");
+        assert!(lack(&[private]).contains("only private addresses (172.20.0.5);"));
+        assert!(lack(&[private, ipv6]).contains("(172.20.0.5) besides IPv6;"));
+        assert_eq!([lack(&[private, "192.0.2.5:1"]), lack(&[ipv6])], ["", ""]);
+    }
+
+    #[test]
+    fn added_addresses_go_to_members_and_change_no_text() {
+        let mut body = body(2, 1);
+        body.members[1].id = NodeId([0xee; 32]);
+        body.members
+            .push(TokenMember::named(&"h2.example:1".parse().unwrap()).unwrap());
+        body.members.push(TokenMember::limiting(Rights::ALL, true));
+        let issuer = Identity::generate(&mut Random::from_seed([1; 32]));
+        let token = Token::issue(&issuer, &Secret::new([5; 32]), body).unwrap();
+
+        let via = |member, port| Via {
+            member,
+            at: ([192, 0, 2, 1], port).into(),
+        };
+        let second = token.body().members[1].id.short();
+        let extended = token
+            .clone()
+            .via(&[via(None, 1), via(None, 1), via(Some(second), 2)]);
+        let counts = extended.body().members.iter().map(|m| m.addresses.len());
+        assert_eq!(Vec::from_iter(counts), [2, 3, 0, 0]);
+        assert_eq!(extended.text(), token.text());
     }
 
     #[test]

@@ -8,6 +8,7 @@ mod lifecycle;
 pub mod logfile;
 mod parts;
 pub mod service;
+pub mod unanswered;
 #[cfg(test)]
 #[path = "../../host/src/vectors.rs"]
 #[expect(dead_code, reason = "the daemon has no format in values.txt")]

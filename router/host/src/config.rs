@@ -11,6 +11,7 @@ mod merged;
 mod options;
 pub mod settings;
 pub mod typed;
+pub mod via;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -21,6 +22,7 @@ use clap::ValueEnum;
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 use weft_carrier::{MAX_QUEUES, MAX_SOURCE_PORTS};
+use weft_model::control::Via;
 use weft_model::objects::{MAX_HOST_PORTS, OpenPorts, parse_host_port, write_host_ports};
 use weft_model::underlay::{Dscp, HostName, MAX_NAMES};
 use weft_model::{AddressPlan, ClusterId, Label, NodeName, Proto};
@@ -37,7 +39,7 @@ pub const DEFAULT_FILE: &str = "/etc/weft/weft.toml";
 pub const DEFAULT_STATE_DIR: &str = "/var/lib/weft";
 pub const DEFAULT_RUN_DIR: &str = "/run/weft";
 /// UDP port for all traffic between nodes except VXLAN.
-pub(crate) const DEFAULT_PORT: u16 = 6783;
+pub const DEFAULT_PORT: u16 = 6783;
 /// `tracing` filter. hickory would log two lines for every DNS query.
 pub(crate) const DEFAULT_LOG: &str = "info,hickory_server=warn,hickory_proto=warn";
 
@@ -62,6 +64,9 @@ pub struct UpConfig {
     pub options: Options,
     /// Invitation for a host that is in no cluster yet.
     pub join: Option<Token>,
+    /// Further addresses of the invitation's members.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub via: Vec<Via>,
     /// Name of the node unless one is configured: the first label of the host's name.
     pub hostname: NodeName,
     pub port: u16,
@@ -113,6 +118,7 @@ impl UpConfig {
                 ..config.options.clone()
             },
             join: None,
+            via: Vec::new(),
             take_over: false,
             requested: Options::default(),
             in_file: BTreeMap::new(),
@@ -135,12 +141,15 @@ impl Options {
     pub fn check(self, file: FileConfig, hostname: &str) -> anyhow::Result<UpConfig> {
         let mut requested = Self {
             join: None,
+            via: Vec::new(),
             rebind: false,
             ..self.clone()
         };
-        let join = self.join.clone();
+        let join = self.join.as_deref().map(invitation).transpose()?;
+        let via = invitation::via(&self.via, join.as_ref())?;
         let mut options = Self {
             join: None,
+            via: Vec::new(),
             unset: Vec::new(),
             ..self
         }
@@ -208,7 +217,8 @@ impl Options {
         let log = options.log.get_or_insert_with(|| DEFAULT_LOG.to_owned());
         Ok(UpConfig {
             in_file: settings::of_file(&file),
-            join: join.as_deref().map(invitation).transpose()?,
+            join,
+            via,
             hostname: node_name_from(hostname),
             port,
             advertise,

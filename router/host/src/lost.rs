@@ -1,5 +1,5 @@
 //! Finds members whose addresses have changed: by their DNS names, and by broadcasts on this host's
-//! links, which are encrypted for the member.
+//! links, which are encrypted for the member. Also calls hosts that can't reach any member to join.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use weft_core::node::{Command, CommandError};
 use weft_core::token::Token;
 use weft_kernel::Host;
+use weft_model::control::{CallRequest, MAX_CALL_TIME, Via};
 use weft_model::objects::Liveness;
 use weft_model::underlay::HostName;
 use weft_model::view::View;
@@ -117,18 +118,34 @@ pub async fn find_by_names(core: &Core, names: &[(NodeId, HostName)]) -> Infalli
     }
 }
 
-/// Searches for members of this host's cluster at the addresses in an invitation.
-pub async fn find_by(core: &Core, token: &str) -> Result<(), CommandError> {
-    let token = Token::parse(token).map_err(|error| CommandError {
-        kind: ErrorKind::Invalid,
-        text: error.to_string(),
-    })?;
-
+/// Searches for members of this host's cluster at the addresses in an invitation, and at further
+/// ones.
+pub async fn find_by(core: &Core, token: &str, via: &[Via]) -> Result<(), CommandError> {
+    let token = parse(token)?;
     let names = token.body().names();
     core.ask(Command::SearchAt(Box::new(token))).await?;
+    for peer in core.view().iter().flat_map(|view| lost(view).into_keys()) {
+        core.tell(Message::Found(peer, Via::addresses_of(&peer, via)));
+    }
     if !names.is_empty() {
         let core = core.clone();
         tokio::spawn(async move { timeout(EAGER_FOR, find_by_names(&core, &names)).await });
     }
     Ok(())
+}
+
+/// Has the members in an invitation call hosts that are about to join with it.
+pub async fn call(core: &Core, request: CallRequest) -> Result<(), CommandError> {
+    let token = Box::new(parse(&request.token)?);
+    let duration = Duration::from_secs(request.secs).min(MAX_CALL_TIME);
+    core.ask(Command::Call(token, request.at, duration))
+        .await
+        .map(drop)
+}
+
+fn parse(token: &str) -> Result<Token, CommandError> {
+    Token::parse(token).map_err(|error| CommandError {
+        kind: ErrorKind::Invalid,
+        text: error.to_string(),
+    })
 }

@@ -6,13 +6,14 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use crate::objects::{Liveness, PortReservation};
 use crate::underlay::{Offload, OffloadState};
-use crate::{ErrorKind, Label};
+use crate::{ErrorKind, Label, NodeId};
 
 /// Length of the largest body in bytes.
 pub const MAX_BODY: usize = 1 << 20;
@@ -70,6 +71,9 @@ pub struct TokenReply {
     /// Why the invitation's restrictions are not fully enforced.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// Why a host in another network may reach no address in it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub note: Option<String>,
 }
 
 /// Request to search for members at the addresses in an invitation to their cluster. It doesn't
@@ -79,6 +83,48 @@ pub struct TokenReply {
 pub struct FindRequest {
     /// Text of the invitation, which is a secret.
     pub token: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub via: Vec<Via>,
+}
+
+/// An address of a member that an invitation lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Via {
+    /// Short id of the member; `None` if it is unknown.
+    pub member: Option<String>,
+    pub at: SocketAddr,
+}
+
+impl Via {
+    /// Returns the addresses that may be those of this member, without duplicates.
+    pub fn addresses_of(member: &NodeId, all: &[Self]) -> Vec<SocketAddr> {
+        let id = member.short();
+        let mut addresses = Vec::new();
+        for via in all {
+            if via.member.as_ref().is_none_or(|own| *own == id) && !addresses.contains(&via.at) {
+                addresses.push(via.at);
+            }
+        }
+        addresses
+    }
+}
+
+/// Most addresses in a [`CallRequest`].
+pub const MAX_CALLED: usize = 16;
+/// Longest time for which a [`CallRequest`] lasts.
+pub const MAX_CALL_TIME: Duration = Duration::from_secs(3600);
+
+/// Request that the members in an invitation call hosts that are about to join with it, but may
+/// not reach them. It replaces an earlier request for the same invitation.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CallRequest {
+    /// Text of the invitation, which is a secret.
+    pub token: String,
+    pub at: Vec<SocketAddr>,
+    /// How long to call. The calls end earlier if the invitation expires or is used up.
+    pub secs: u64,
 }
 
 /// Output of `weft status`.

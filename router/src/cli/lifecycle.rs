@@ -11,9 +11,9 @@ use weft_client::{Client, ClientError, Empty, routes};
 use weft_core::token;
 use weft_daemon::background::{self, Origin, Ready, Summary};
 use weft_daemon::{logfile, service};
-use weft_host::config::{FileConfig, Options, Token, UpConfig, kernel_hostname};
+use weft_host::config::{self, FileConfig, Options, Token, UpConfig, kernel_hostname};
 use weft_inspect::hosts::{HostState, HostStatus};
-use weft_model::control::{FindRequest, Status, Warning};
+use weft_model::control::{FindRequest, Status, Via, Warning};
 use weft_model::objects::{EndpointKind, EndpointRow, NodeRow};
 use weft_model::{ErrorKind, Proto, command};
 
@@ -38,6 +38,7 @@ pub(super) fn up(args: UpArgs, environment: Environment) -> anyhow::Result<ExitC
         file: environment.file_flag,
         run_dir: environment.run_dir_flag,
         join: args.join,
+        via: args.via,
         ..args.options
     };
     if !args.on.is_empty() {
@@ -84,7 +85,7 @@ pub(super) fn up(args: UpArgs, environment: Environment) -> anyhow::Result<ExitC
             bail!("{}", removal.text);
         }
         if let Some(token) = &config.join
-            && is_for_another_cluster(&client, token, &status)?
+            && is_for_another_cluster(&client, token, &config.via, &status)?
         {
             move_to_other_cluster(options, &status, &client, json)?;
             return Ok(ExitCode::SUCCESS);
@@ -132,7 +133,7 @@ fn change_flags(given: Options, status: Status, client: &Client, json: bool) -> 
 
 fn up_on_hosts(
     on: Vec<String>,
-    flags: Options,
+    mut flags: Options,
     program: Option<PathBuf>,
     json: bool,
 ) -> anyhow::Result<ExitCode> {
@@ -146,12 +147,16 @@ fn up_on_hosts(
     }
 
     // Invalid flags are reported before any host is contacted.
+    let via = std::mem::take(&mut flags.via);
     let checked = flags
         .clone()
         .check(FileConfig::default(), &kernel_hostname())?;
+    config::via::of_members(&via, checked.port)?;
     remote::up(&remote::UpRequest {
         on,
         flags,
+        via,
+        advertised: checked.advertise,
         token: checked.join,
         program,
         json,
@@ -178,12 +183,20 @@ fn is_in_foreground(client: &Client) -> anyhow::Result<bool> {
 /// Has the running daemon look for the other members at the addresses in this invitation:
 /// provisioning tools join on every run, and the members may have new addresses. Returns whether
 /// the invitation is for another cluster, which this host can join.
-fn is_for_another_cluster(client: &Client, token: &Token, status: &Status) -> anyhow::Result<bool> {
+fn is_for_another_cluster(
+    client: &Client,
+    token: &Token,
+    via: &[Via],
+    status: &Status,
+) -> anyhow::Result<bool> {
     let cluster = token::Token::parse(token.expose())?.body().cluster;
     let is_other = cluster.to_string() != status.cluster;
 
-    let token = token.expose().to_owned();
-    let found = client.post(&routes::FIND_NODES, &FindRequest { token });
+    let request = FindRequest {
+        token: token.expose().to_owned(),
+        via: via.to_vec(),
+    };
+    let found = client.post(&routes::FIND_NODES, &request);
     match found {
         Ok(_) => Ok(is_other),
         Err(ClientError::Remote(error)) if is_other => {
@@ -200,7 +213,7 @@ fn is_for_another_cluster(client: &Client, token: &Token, status: &Status) -> an
             );
             Ok(false)
         }
-        Err(error) => Err(error.into()),
+        Err(error) => Err(error.or_too_old()),
     }
 }
 

@@ -1,8 +1,12 @@
 //! Commands that invite and remove hosts, and replace the cluster's secret.
 
-use weft_client::{Client, routes};
+use std::net::SocketAddr;
+
+use anyhow::Context;
+use weft_client::{Client, ClientError, routes};
+use weft_host::config::via;
 use weft_model::command;
-use weft_model::control::{Status, TokenReply, TokenRequest};
+use weft_model::control::{CallRequest, Status, TokenReply, TokenRequest};
 use weft_model::objects::{AfterTheft, Liveness, NodeRow, Rekeying, RemoveRequest, Removed};
 use weft_model::refers_to_node;
 
@@ -23,7 +27,20 @@ pub(super) fn invite(args: &TokenArgs, client: &Client) -> anyhow::Result<()> {
         ephemeral: args.ephemeral,
         force: args.force,
     };
+    let called = called_addresses(&args.called, client)?;
     let reply: TokenReply = client.post(&routes::TOKEN, &request)?;
+    if !called.is_empty() {
+        let call = CallRequest {
+            token: reply.token.clone(),
+            at: called,
+            secs: request.ttl_secs,
+        };
+        client
+            .post(&routes::CALL, &call)
+            .map_err(ClientError::or_too_old)?;
+    } else if let Some(note) = &reply.note {
+        eprintln!("note: {note}");
+    }
     show::data(args.json.json, &reply, |reply| reply.token.clone());
 
     if request.reusable && !request.no_invite {
@@ -41,6 +58,20 @@ pub(super) fn invite(args: &TokenArgs, client: &Client) -> anyhow::Result<()> {
         eprintln!("warning: a compromised host can get around these restrictions: {older}");
     }
     Ok(())
+}
+
+/// Reads the values of `--for`. Their default port is that of this host.
+fn called_addresses(texts: &[String], client: &Client) -> anyhow::Result<Vec<SocketAddr>> {
+    if texts.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let port = client.get(&routes::STATUS)?.port;
+    let mut all = Vec::new();
+    for text in texts {
+        all.extend(via::addresses(text, port).context("--for")?);
+    }
+    Ok(all)
 }
 
 pub(super) fn remove_node(args: &NodeRmArgs, client: &Client) -> anyhow::Result<()> {

@@ -6,6 +6,7 @@ use clap::Args;
 use weft_host::config::Options;
 
 use super::JsonFlag;
+use crate::remote;
 
 /// `weft up -h`, which fits a terminal of 80 by 24.
 pub(super) const SUMMARY: &str = "\
@@ -15,6 +16,7 @@ Usage: weft up [OPTIONS]
 
 Common options:
   --join TOKEN|@FILE|-    Join with an invitation from `weft token`
+  --via ADDR              Public address of a member, if the token lacks it
   --on HOST,HOST...       Set up these hosts over SSH as one cluster
   --name NAME             This node's name [default: the host's name]
   --port PORT             UDP port for traffic between nodes [default: 6783]
@@ -35,6 +37,7 @@ Examples:
   weft up                                  create a cluster, or return to the one this host is in
   weft up --join weft1_...                 join with a token printed by `weft token`
   weft up --join @/root/token              read the token from a file; `-` reads standard input
+  weft up --join weft1_... --via 203.0.113.7   the token has only private addresses, as in a cloud
   weft up --on root@h1,root@h2,root@h3     from your own machine: install weft on these hosts and \
                                            make them a cluster
   weft up --trusted-subnet 10.9.0.0/24     unencrypted VXLAN to hosts in this subnet that also \
@@ -54,6 +57,10 @@ pub(crate) struct UpArgs {
     /// Join with an invitation: the token itself, @FILE, or - for standard input
     #[arg(long, value_name = "TOKEN|@FILE|-")]
     pub(crate) join: Option<String>,
+    /// Also look for the invitation's members at this address or DNS name, with an optional port
+    /// (may be repeated)
+    #[arg(long, value_name = "ADDR|NAME", env = remote::VIA_VARIABLE, hide_env_values = true, value_delimiter = ',')]
+    pub(crate) via: Vec<String>,
     /// Set up these hosts over SSH as one cluster; this machine is not changed. Comma-separated
     /// `[USER@]HOST[:PORT]`
     #[arg(
@@ -86,6 +93,7 @@ mod tests {
     fn every_lasting_flag_of_up_has_a_key() {
         let once = [
             "join",
+            "via",
             "on",
             "program",
             "rebind",

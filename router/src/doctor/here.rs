@@ -1,5 +1,7 @@
 //! Checks of a host on which weft does not run. They change nothing.
 
+use std::net::SocketAddr;
+
 use weft_host::config::UpConfig;
 use weft_host::publish::port_holder;
 use weft_host::warning::to_warning;
@@ -9,6 +11,15 @@ use weft_model::control::Warning;
 use weft_model::objects::Published;
 
 use super::warning::DoctorWarning;
+
+/// The advertised addresses, and then those of the interfaces.
+pub(super) fn addresses(config: &UpConfig) -> Vec<SocketAddr> {
+    let own = Host::current()
+        .and_then(|host| host.addresses())
+        .unwrap_or_default();
+    let own = own.into_iter().map(|ip| SocketAddr::new(ip, config.port));
+    config.advertise.iter().copied().chain(own).collect()
+}
 
 /// Missing kernel features and programs.
 pub(super) fn missing_features() -> Vec<Warning> {

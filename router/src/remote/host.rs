@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::process::Output;
 
 use anyhow::{Context, bail};
@@ -24,7 +25,10 @@ const PREFIXES: [&str; 2] = ["/usr/local", "/opt"];
 /// would expand within quotes.
 const FACTS: &str = concat!(
     r#"echo "uid=$(id -u)"; echo "machine=$(uname -m)"; echo "system=$(uname -s)"; "#,
-    "if sudo -n env true 2>/dev/null; then echo sudo=free; ",
+    r#"echo "ssh=$SSH_CONNECTION"; "#,
+    // sudo waits for DNS if the hostname is missing in /etc/hosts.
+    r#"if [ "$(id -u)" = 0 ]; then :; "#,
+    "elif sudo -n env true 2>/dev/null; then echo sudo=free; ",
     "elif command -v sudo >/dev/null; then echo sudo=asks; fi; ",
     r#"for weft in "$@" "$(command -v weft)"; do "#,
     r#"if [ -x "$weft" ]; then echo "weft=$weft"; break; fi; done"#
@@ -51,6 +55,8 @@ pub(super) struct Host<'a> {
     root: Root,
     /// Processor, as `uname -m` names it.
     pub(super) machine: String,
+    /// The host's own address in the SSH connection.
+    pub(super) login_address: Option<IpAddr>,
     /// Notes of weft on the host that the user has seen.
     notes: RefCell<BTreeSet<String>>,
     /// Path of the installed program.
@@ -65,8 +71,11 @@ pub(super) type DoctorWarnings = BTreeMap<String, String>;
 /// The parts of `weft status --json` that are used here.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct Status {
+    /// Short id.
+    pub(super) node: String,
     pub(super) name: String,
     pub(super) cluster: String,
+    pub(super) port: u16,
     pub(super) host_ip: Option<std::net::Ipv4Addr>,
     pub(super) nodes_alive: usize,
     pub(super) pid: u32,
@@ -131,6 +140,8 @@ impl<'a> Host<'a> {
             given_prefix: None,
             root,
             machine: fact("machine").to_owned(),
+            // ssh(1): the client's address and port, then the server's.
+            login_address: fact("ssh").split(' ').nth(2).and_then(|ip| ip.parse().ok()),
             weft: facts.get("weft").map(|path| (*path).to_owned()),
         })
     }
@@ -194,11 +205,25 @@ impl<'a> Host<'a> {
 
     /// Runs weft with these arguments.
     pub(super) fn weft(&self, args: &str, input: &[u8]) -> anyhow::Result<String> {
+        self.weft_with("", args, input)
+    }
+
+    /// The same with an environment variable, as `NAME=VALUE`, unless that is empty.
+    pub(super) fn weft_with(
+        &self,
+        variable: &str,
+        args: &str,
+        input: &[u8],
+    ) -> anyhow::Result<String> {
+        let env = match variable {
+            "" => String::new(),
+            _ => format!("env {} ", quoted(variable)),
+        };
         let weft = self
             .weft
             .as_deref()
             .context("weft is not installed there")?;
-        self.as_root(&format!("{} {args}", quoted(weft)), input)
+        self.as_root(&format!("{env}{} {args}", quoted(weft)), input)
     }
 
     /// Returns `None` if weft is not running.
@@ -267,6 +292,15 @@ impl<'a> Host<'a> {
         )
     }
 
+    /// Whether the installed program has the version of this one, or an unknown one.
+    pub(super) fn has_this_version(&self) -> bool {
+        let printed = self.weft("--version", &[]);
+        printed.map_or(true, |text| {
+            text.split_whitespace()
+                .any(|word| word == env!("CARGO_PKG_VERSION"))
+        })
+    }
+
     /// Whether the host has been in a cluster.
     pub(super) fn has_state(&self) -> bool {
         self.as_root(&format!("test -e {DEFAULT_STATE_DIR}/identity.key"), &[])
@@ -322,10 +356,13 @@ impl<'a> Host<'a> {
             .map(drop)
     }
 
-    /// Findings of `weft doctor`.
-    pub(super) fn findings(&self) -> DoctorWarnings {
+    pub(super) fn diagnosis(&self) -> Diagnosis {
         // The exit status is 1 if there are findings.
-        findings_in(&self.weft("doctor --json || true", &[]).unwrap_or_default())
+        Diagnosis::parse(&self.weft("doctor --json || true", &[]).unwrap_or_default())
+    }
+
+    pub(super) fn findings(&self) -> DoctorWarnings {
+        self.diagnosis().findings
     }
 }
 
@@ -334,26 +371,44 @@ pub(super) fn install_command(program: &str, prefix: &str) -> String {
     format!("{} install --prefix {}", quoted(program), quoted(prefix))
 }
 
-/// Reads the output of `weft doctor --json`. The lack of a diagnosis is itself a finding.
-fn findings_in(output: &str) -> DoctorWarnings {
-    #[derive(Deserialize)]
-    struct Diagnosis {
-        findings: Vec<DoctorWarning>,
-    }
-    #[derive(Deserialize)]
-    struct DoctorWarning {
-        code: String,
-        text: String,
-    }
+/// The parts of `weft doctor --json` that are used here.
+pub(super) struct Diagnosis {
+    pub(super) findings: DoctorWarnings,
+    pub(super) addresses: Vec<SocketAddr>,
+}
 
-    let Ok(Diagnosis { findings }) = serde_json::from_str(output) else {
-        let text = "the host's health is unknown, because `weft doctor` fails there";
-        return DoctorWarnings::from([("no-answer".to_owned(), text.to_owned())]);
-    };
-    findings
-        .into_iter()
-        .map(|finding| (finding.code, finding.text))
-        .collect()
+impl Diagnosis {
+    /// The lack of a diagnosis is itself a finding.
+    fn parse(output: &str) -> Self {
+        #[derive(Deserialize)]
+        struct Printed {
+            findings: Vec<DoctorWarning>,
+            #[serde(default)]
+            addresses: Vec<SocketAddr>,
+        }
+        #[derive(Deserialize)]
+        struct DoctorWarning {
+            code: String,
+            text: String,
+        }
+
+        let Ok(Printed {
+            findings,
+            addresses,
+        }) = serde_json::from_str(output)
+        else {
+            let text = "the host's health is unknown, because `weft doctor` fails there";
+            return Self {
+                findings: DoctorWarnings::from([("no-answer".to_owned(), text.to_owned())]),
+                addresses: Vec::new(),
+            };
+        };
+        let findings = findings.into_iter().map(|found| (found.code, found.text));
+        Self {
+            findings: findings.collect(),
+            addresses,
+        }
+    }
 }
 
 fn output_of(output: Output) -> anyhow::Result<String> {
@@ -373,6 +428,7 @@ mod tests {
 
     #[test]
     fn host_without_a_diagnosis_is_not_healthy() {
+        let findings_in = |output| Diagnosis::parse(output).findings;
         assert!(findings_in(r#"{"findings": []}"#).is_empty());
         for output in ["", r#"{"findings": ["#, r#"{"error": "failed"}"#] {
             assert!(findings_in(output).contains_key("no-answer"), "{output}");

@@ -1,9 +1,12 @@
 //! The invitations with which `weft up --on` joins hosts.
 
+use std::net::SocketAddr;
+
 use anyhow::Context;
 use weft_core::token::{self, TokenBody};
 use weft_host::config::Token;
 
+use super::addresses::for_variable;
 use super::host::{Host, Status};
 
 /// Source of one invitation for each new host.
@@ -29,26 +32,21 @@ impl<'a> Invitations<'a> {
         given.is_some_and(|(_, body)| body.cluster.to_string() != daemon.cluster)
     }
 
-    /// Returns an invitation for one host, or `None` if there is no cluster yet. The members come
-    /// first, because the given invitation can be used up.
-    pub(super) fn next<'m>(
-        &self,
-        members: impl Iterator<Item = &'m Host<'m>>,
-    ) -> anyhow::Result<Option<String>> {
-        let mut failure = None;
-        for member in members {
-            let token = member.weft(&self.token_command(), &[]);
-            match token.with_context(|| format!("can't create an invitation on {}", member.name)) {
-                Ok(token) => return Ok(Some(token)),
-                // Workers can't invite.
-                Err(error) => failure = Some(error),
-            }
-        }
+    /// Returns the invitation of `--join`.
+    pub(super) fn given(&self) -> Option<String> {
+        self.given
+            .as_ref()
+            .map(|(token, _)| token.expose().to_owned())
+    }
 
-        match &self.given {
-            Some((token, _)) => Ok(Some(token.expose().to_owned())),
-            None => failure.map_or(Ok(None), Err),
-        }
+    /// Creates an invitation for one host, which the members call at these addresses.
+    pub(super) fn create(
+        &self,
+        member: &Host<'_>,
+        called: &[SocketAddr],
+    ) -> anyhow::Result<String> {
+        let token = member.weft_with(&for_variable(called), &self.token_command(), &[]);
+        token.with_context(|| format!("can't create an invitation on {}", member.name))
     }
 
     fn token_command(&self) -> String {

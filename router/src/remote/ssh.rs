@@ -104,6 +104,16 @@ impl<'a> Connection<'a> {
         command
     }
 
+    /// Returns the name or address to which ssh connects, after its aliases.
+    pub(super) fn host_name(&self) -> Option<String> {
+        let output = self.command(&["-G"]).stdin(Stdio::null()).output().ok()?;
+        let options = String::from_utf8_lossy(&output.stdout);
+        let name = options
+            .lines()
+            .find_map(|line| line.strip_prefix("hostname "));
+        name.map(str::to_owned)
+    }
+
     /// Returns the ssh that runs a command in the remote login shell.
     pub(super) fn session(&self, text: &str, has_terminal: bool) -> Command {
         let mut options = vec!["-o", "ControlMaster=no"];

@@ -1,20 +1,23 @@
 //! `weft up --on`: makes all given hosts members of one cluster. Steps that are done already are
 //! skipped, so that the command can be repeated after a failure.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::bail;
 use serde::Serialize;
 use weft_host::config::settings::{self, Key, Setting};
 use weft_host::config::{Options, Token};
 use weft_model::shell::quoted;
 
+use super::contact::{self, Member};
+use super::entrance::{Entrance, Newcomer};
 use super::host::{DoctorWarnings, Host, Status};
 use super::invitation::Invitations;
 use super::program::Program;
 use super::ssh::Ssh;
-use super::{connect, report};
+use super::{addresses, connect, report};
 use crate::show;
 
 /// Arguments of the command.
@@ -24,6 +27,10 @@ pub(crate) struct UpRequest {
     pub(crate) flags: Options,
     /// Invitation to the cluster that all hosts shall be in.
     pub(crate) token: Option<Token>,
+    /// Addresses of any of the hosts, besides those of their SSH connections.
+    pub(crate) via: Vec<String>,
+    /// The IP addresses of `--advertise`.
+    pub(crate) advertised: Vec<SocketAddr>,
     /// Program to install instead of this one.
     pub(crate) program: Option<PathBuf>,
     pub(crate) json: bool,
@@ -47,59 +54,36 @@ pub(crate) struct Row {
     pub(crate) warnings: DoctorWarnings,
 }
 
-/// How a host gets its running daemon in the cluster.
-enum Entry {
-    /// With this invitation.
-    Join(String),
-    /// The host has lost only its program, and there is no other member.
-    Resume,
-    Found,
-}
-
-impl Entry {
-    fn new(invitation: Option<String>, has_state: bool) -> Self {
-        match invitation {
-            Some(invitation) => Self::Join(invitation),
-            None if has_state => Self::Resume,
-            None => Self::Found,
-        }
-    }
-
-    /// Returns the text for [`Row::done`].
-    fn done(&self) -> &'static str {
-        match self {
-            Self::Join(_) => "joined",
-            Self::Resume => "was up",
-            Self::Found => "founded the cluster",
-        }
-    }
-}
-
 pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
     let ssh = Ssh::new()?;
     let program = Program::read(request.program.as_deref())?;
     let invitations = Invitations::new(request.token.as_ref())?;
-    let (mut hosts, missing) = connect(&ssh, &request.on)?;
+    let (hosts, missing) = connect(&ssh, &request.on)?;
 
     let mut rows = Vec::new();
-    let mut members: Vec<(usize, Status)> = Vec::new();
+    let mut members = Vec::new();
     let mut newcomers = Vec::new();
-    for (index, host) in hosts.iter().enumerate() {
-        match restart_member(host) {
+    for host in hosts {
+        let login = addresses::of_login(&host);
+        match restart_member(&host) {
             // The host's own weft decides whether it can move without a loss.
             Ok(Some(status)) if invitations.is_for_another_cluster(&status) => {
-                newcomers.push((index, true));
+                newcomers.push(Newcomer::new(host, login));
             }
             Ok(Some(status)) => {
-                note_unapplied(host, &request.flags);
-                rows.push(row(host, &status, "was up"));
-                members.push((index, status));
+                note_unapplied(&host, &request.flags);
+                rows.push(row(&host, &status, "was up"));
+                members.push(Member {
+                    host,
+                    status,
+                    login,
+                });
             }
-            Ok(None) => newcomers.push((index, host.has_state())),
-            Err(error) => rows.push(reported_failure(host, &error)),
+            Ok(None) => newcomers.push(Newcomer::new(host, login)),
+            Err(error) => rows.push(reported_failure(&host.name, &error)),
         }
     }
-    check_same_cluster(&hosts, &members)?;
+    check_same_cluster(&members)?;
 
     let is_new = members.is_empty() && request.token.is_none();
     if is_new && let Some(broken) = rows.first() {
@@ -115,31 +99,15 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
         );
     }
 
-    // A host that has lost only its program brings its cluster along, and the others join that.
-    newcomers.sort_by_key(|(_, has_state)| !has_state);
-    for (index, has_state) in newcomers {
-        let invitation = invitations.next(members.iter().map(|(member, _)| &hosts[*member]));
-        let host = &mut hosts[index];
-        let started = invitation.and_then(|invitation| {
-            let entry = Entry::new(invitation, has_state);
-            Ok((start(host, &program, &request.flags, &entry)?, entry.done()))
-        });
-
-        match started {
-            Ok((status, _)) if invitations.is_for_another_cluster(&status) => {
-                let error = anyhow!("is in another cluster; first run there: weft reset");
-                rows.push(reported_failure(host, &error));
-            }
-            Ok((status, done)) => {
-                rows.push(row(host, &status, done));
-                members.push((index, status));
-            }
-            // The other hosts would have nothing to join.
-            Err(error) if is_new && members.is_empty() => {
-                return Err(error.context(host.name.clone()));
-            }
-            Err(error) => rows.push(reported_failure(host, &error)),
-        }
+    let entrance = Entrance {
+        request,
+        program: &program,
+        invitations: &invitations,
+    };
+    rows.extend(entrance.admit_all(newcomers, &mut members)?);
+    for (host, error) in contact::connect(&members, &request.via) {
+        rows.retain(|row| row.host != host);
+        rows.push(reported_failure(&host, &error));
     }
 
     rows.extend(
@@ -170,7 +138,7 @@ fn restart_member(host: &Host<'_>) -> anyhow::Result<Option<Status>> {
 }
 
 /// Returns `None` if weft is not running, and fails if the cluster no longer accepts the host.
-fn member_status(host: &Host<'_>) -> anyhow::Result<Option<Status>> {
+pub(super) fn member_status(host: &Host<'_>) -> anyhow::Result<Option<Status>> {
     let status = host.status()?;
     if let Some(exclusion) = status.as_ref().and_then(|status| status.exclusion.as_ref()) {
         bail!("{exclusion}");
@@ -224,16 +192,15 @@ fn note_unapplied(host: &Host<'_>, flags: &Options) {
     }
 }
 
-fn check_same_cluster(hosts: &[Host<'_>], members: &[(usize, Status)]) -> anyhow::Result<()> {
-    let Some((first, status)) = members.first() else {
+fn check_same_cluster(members: &[Member<'_>]) -> anyhow::Result<()> {
+    let Some(first) = members.first() else {
         return Ok(());
     };
     let other = members
         .iter()
-        .find(|(_, other)| other.cluster != status.cluster);
-    if let Some((other, _)) = other {
-        let first = &hosts[*first].name;
-        let other = &hosts[*other].name;
+        .find(|other| other.status.cluster != first.status.cluster);
+    if let Some(other) = other {
+        let (first, other) = (&first.host.name, &other.host.name);
         bail!(
             "{first} and {other} are in different clusters; to move {other}, first run there: \
              weft reset"
@@ -242,45 +209,7 @@ fn check_same_cluster(hosts: &[Host<'_>], members: &[(usize, Status)]) -> anyhow
     Ok(())
 }
 
-fn start(
-    host: &mut Host<'_>,
-    program: &Program,
-    flags: &Options,
-    entry: &Entry,
-) -> anyhow::Result<Status> {
-    if host.weft.is_none() {
-        report(&host.name, "installing weft");
-        host.install(program)?;
-    } else {
-        // An earlier attempt can have failed after it wrote the program.
-        host.complete_installation();
-    }
-    for text in host.findings().values() {
-        report(&host.name, text);
-    }
-
-    let mut args = vec!["up".to_owned()];
-    args.extend(flags.flags());
-    args.extend(flags.name.as_ref().map(|name| format!("--name {name}")));
-    let mut input = "";
-    match entry {
-        Entry::Join(invitation) => {
-            report(&host.name, "joining the cluster");
-            args.push("--join -".to_owned());
-            input = invitation;
-        }
-        Entry::Resume => report(&host.name, "starting weft"),
-        Entry::Found => {
-            report(&host.name, "creating a cluster");
-            args.extend(flags.range.map(|range| quoted(&format!("--range={range}"))));
-        }
-    }
-
-    host.weft(&args.join(" "), input.as_bytes())?;
-    member_status(host)?.context("weft is no longer running")
-}
-
-fn row(host: &Host<'_>, status: &Status, done: &str) -> Row {
+pub(super) fn row(host: &Host<'_>, status: &Status, done: &str) -> Row {
     Row {
         host: host.name.clone(),
         name: Some(status.name.clone()),
@@ -291,10 +220,10 @@ fn row(host: &Host<'_>, status: &Status, done: &str) -> Row {
     }
 }
 
-fn reported_failure(host: &Host<'_>, error: &anyhow::Error) -> Row {
+pub(super) fn reported_failure(host: &str, error: &anyhow::Error) -> Row {
     let text = format!("{error:#}");
-    report(&host.name, &text);
-    failed(&host.name, text)
+    report(host, &text);
+    failed(host, text)
 }
 
 fn failed(host: &str, why: String) -> Row {

@@ -4,6 +4,7 @@
 //! INVARIANT: the use of a token is durable before the node is accepted, and the admission is
 //! durable before the welcome is sent.
 
+pub(super) mod calls;
 pub(super) mod tokens;
 
 use std::sync::Arc;

@@ -5,6 +5,7 @@
 //! all buffers are empty. So no machine calls another one.
 
 mod addresses;
+mod calls;
 mod commands;
 mod containment;
 #[cfg(feature = "deviations")]
@@ -20,6 +21,7 @@ mod writes;
 use std::net::{IpAddr, SocketAddr};
 
 use super::admission::Admissions;
+use super::admission::calls::Calls;
 use super::changes::Changes;
 use super::cleanup::{Cleanup, spare_lost_records};
 use super::commands::occupancy::Occupancy;
@@ -76,6 +78,7 @@ pub(super) struct Cluster {
     sync: Sync,
     sync_events: Vec<SyncEvent>,
     admissions: Admissions,
+    calls: Calls,
     removals: Removals,
 
     // Work that is not finished.
@@ -158,6 +161,7 @@ impl Cluster {
             sync,
             sync_events: Vec::new(),
             admissions,
+            calls: Calls::default(),
             writing: Writing::new(next_persist),
             requests: Requests::default(),
             removals: Removals::restore(stored),
@@ -396,6 +400,7 @@ impl Cluster {
         self.peers
             .expire(now, self.replica.roster(), &mut self.changes);
         self.admissions.expire(now);
+        self.expire_calls(now, out);
         self.sync.set_stretch(self.peers.membership().stretch());
         self.with_sync(now, |sync, stores, out| sync.expire(now, stores, out));
 
@@ -426,6 +431,7 @@ impl Cluster {
 
         [
             self.admissions.deadline(),
+            self.calls.deadline(),
             self.sync.deadline(),
             self.requests.deadline(),
             self.space.deadline(),

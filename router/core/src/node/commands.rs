@@ -21,6 +21,7 @@ pub(super) fn needs_disk(command: &Command) -> bool {
         command,
         Command::Release(_)
             | Command::MintToken(_)
+            | Command::Call(..)
             | Command::Confirm
             | Command::Query { .. }
             | Command::WithOldSecret
@@ -52,7 +53,7 @@ pub(super) fn check_rights(command: &Command, rights: Rights) -> Result<(), Comm
             Rights::PUBLISH,
             "this host was invited without the right to publish ports",
         ),
-        Command::MintToken(_) => (
+        Command::MintToken(_) | Command::Call(..) => (
             Rights::INVITE,
             "this host was invited without the right to invite others; use an administrator",
         ),

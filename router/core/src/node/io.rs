@@ -10,6 +10,7 @@ use ipnet::{IpNet, Ipv4Net};
 use crate::carriers::{Devices, Esp};
 use crate::catalog::Catalog;
 use crate::crypto::{Cipher, Random};
+use crate::session::join::Call;
 use crate::store::Batch;
 use crate::sync::Past;
 use crate::token::Token;
@@ -150,7 +151,7 @@ pub enum Input<'a> {
     },
     /// The machine's name changed.
     MachineName(NodeName),
-    /// DNS returned addresses for a member.
+    /// DNS or the user has addresses for a member.
     Found {
         peer: NodeId,
         /// Best first.
@@ -394,6 +395,8 @@ pub enum Command {
     SetMulticast(NetworkName, bool),
     /// Create an invitation.
     MintToken(TokenRequest),
+    /// Have the members in an invitation call these addresses for so long.
+    Call(Box<Token>, Vec<SocketAddr>, Duration),
     /// Search for members at the addresses in an invitation to this cluster. That does not count as
     /// a use of it. For an invitation to another cluster: check whether this host may leave its own
     /// cluster for that one.
@@ -579,6 +582,8 @@ pub enum Request {
     /// Answer this encoded [`Question`](weft_model::diagnostics::Question). Only for members with
     /// [`Abilities::DIAGNOSTICS`](weft_model::objects::Abilities::DIAGNOSTICS).
     Query(Vec<u8>),
+    /// Send your call once to each of these addresses. This request gets no answer.
+    Call { call: Call, at: Vec<SocketAddr> },
 }
 
 /// An answer to [`Request`], inside `Message::Answer`.

@@ -91,6 +91,7 @@ impl Requests {
             Request::CountUse { .. }
             | Request::Publish(_)
             | Request::Farewell(_)
+            | Request::Call { .. }
             | Request::InForce { .. } => TIMEOUT,
             Request::Drain { .. } => DRAIN_TIMEOUT,
             Request::Query(_) => QUERY_TIMEOUT,

@@ -21,13 +21,17 @@
 //! sender without a valid secret gets no answer; with an expired or used-up token it gets an
 //! encrypted refusal. The joining node repeats each message until it is answered. Repeated messages
 //! have no further effect: one key counts as one use.
+//!
+//! A member that the node can't reach may begin with a [`Call`].
 
+mod call;
 mod joiner;
 mod responder;
 
 #[cfg(test)]
 mod tests;
 
+pub use call::Call;
 pub use joiner::{JoinConfig, Joiner, JoinerEvent};
 pub use responder::{JoinEvent, JoinHandle, JoinRequest, JoinResponder};
 

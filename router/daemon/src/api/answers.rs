@@ -7,6 +7,7 @@ use nix::net::if_::if_nametoindex;
 use nix::sys::resource::{Resource, getrlimit};
 use tracing::warn;
 use weft_core::node::{Command, Reply};
+use weft_core::token::Token;
 use weft_host::core_thread::Message;
 use weft_host::error::{ApiError, unexpected};
 use weft_host::external::ended_with;
@@ -191,7 +192,14 @@ impl Daemon {
                 if is_restricted {
                     warnings.extend(older_hosts_warning(&*self.core.current_view()?));
                 }
-                Ok(TokenReply { token, warnings })
+                let note = Token::parse(&token)
+                    .ok()
+                    .and_then(|token| token.body().lack_of_addresses());
+                Ok(TokenReply {
+                    token,
+                    warnings,
+                    note,
+                })
             }
             other => Err(unexpected(&other)),
         }

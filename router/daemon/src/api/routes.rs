@@ -32,7 +32,7 @@ use weft_inspect::flows::tap;
 use weft_model::compose::{
     ClaimRequest, EndingRequest, HoldRequest, LeaveRequest, PlanRequest, VacateRequest,
 };
-use weft_model::control::{FindRequest, MAX_BODY, TokenRequest};
+use weft_model::control::{CallRequest, FindRequest, MAX_BODY, TokenRequest};
 use weft_model::diagnostics::WhyRequest;
 use weft_model::diagnostics::bench::BenchRequest;
 use weft_model::diagnostics::placement::PlacementRequest;
@@ -126,6 +126,7 @@ fn router(daemon: Arc<Daemon>) -> Router {
         .route("/v1/endpoints", get(endpoints))
         .route("/v1/nodes", get(nodes))
         .route("/v1/token", post(token))
+        .route("/v1/token/call", post(call))
         .route("/v1/attach", post(attach))
         .route("/v1/external", post(attach_external))
         .route("/v1/external/revoke", post(revoke))
@@ -264,7 +265,7 @@ async fn rekeying(daemon: Shared) -> Answer {
 }
 
 async fn find_nodes(daemon: Shared, Body(request): Body<FindRequest>) -> Answer {
-    lost::find_by(&daemon.core, &request.token).await?;
+    lost::find_by(&daemon.core, &request.token, &request.via).await?;
     json(Empty {})
 }
 
@@ -300,6 +301,11 @@ async fn names(daemon: Shared) -> Answer {
 
 async fn token(daemon: Shared, Body(request): Body<TokenRequest>) -> Answer {
     json(daemon.token(request).await?)
+}
+
+async fn call(daemon: Shared, Body(request): Body<CallRequest>) -> Answer {
+    lost::call(&daemon.core, request).await?;
+    json(Empty {})
 }
 
 async fn attach(daemon: Shared, Body(mut request): Body<AttachRequest>) -> Answer {

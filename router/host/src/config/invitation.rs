@@ -8,6 +8,7 @@ use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 use weft_core::token;
 use weft_core::token::TokenError;
+use weft_model::control::Via;
 
 use crate::system::saved_text;
 
@@ -46,6 +47,17 @@ pub fn resolve(source: &str) -> anyhow::Result<Token> {
         Err(TokenError::NotAToken) if Path::new(source).is_file() => resolve(&format!("@{source}")),
         read => Ok(Token(read?.text())),
     }
+}
+
+/// Reads the values of `--via`. Their default port is that in the invitation.
+pub(super) fn via(texts: &[String], invitation: Option<&Token>) -> anyhow::Result<Vec<Via>> {
+    if texts.is_empty() {
+        return Ok(Vec::new());
+    }
+    let invitation =
+        invitation.context("--via adds an address to an invitation, so it needs --join")?;
+    let port = token::Token::parse(invitation.expose())?.body().port();
+    super::via::of_members(texts, port.unwrap_or(super::DEFAULT_PORT))
 }
 
 /// Reads from a terminal, which has no end of file, until the invitation is complete.

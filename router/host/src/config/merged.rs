@@ -23,6 +23,7 @@ impl Options {
         let all = serde_json::from_value(Value::Object(all));
         Self {
             join: self.join,
+            via: self.via,
             ..all.expect("merging valid options gives valid options")
         }
     }

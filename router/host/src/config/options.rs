@@ -31,6 +31,10 @@ pub struct Options {
     #[arg(skip)]
     #[serde(skip)]
     pub join: Option<String>,
+    // Belongs to `join`.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub via: Vec<String>,
     /// This node's name [default: the host's name]
     #[arg(
         long,

@@ -275,7 +275,7 @@ pub(super) fn advertise(text: &str, port: u16) -> Result<Advertised, ValueError>
 }
 
 /// Whether other hosts may be able to reach this address.
-pub(crate) fn can_be_reached(ip: IpAddr) -> bool {
+pub fn can_be_reached(ip: IpAddr) -> bool {
     let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
     !(ip.is_unspecified() || ip.is_multicast() || ip.is_loopback() || is_link_local)
 }

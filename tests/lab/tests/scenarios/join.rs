@@ -240,7 +240,7 @@ fn unauthenticated_datagrams_get_no_reply() {
 }
 
 #[test]
-fn hosts_that_share_only_a_bridge_get_advice() {
+fn hosts_that_share_only_a_bridge_join_at_its_address() {
     let lab = Lab::new("bridge");
     let [h1, h2] = lab.two();
     let (first, second) = (h1.netns(), h2.netns());
@@ -256,14 +256,49 @@ fn hosts_that_share_only_a_bridge_get_advice() {
     }
     h1.cut(&h2);
     h1.up(&[]);
-    let error = h2.join_with(&h1.token(&[])).fails_with(1);
-    for part in ["vmbr1 10.9.0.2", "weft up --advertise"] {
-        assert!(error.contains(part), "{error}");
-    }
-    h1.up(&["--advertise", "10.9.0.1"]);
-    let flags = ["--advertise", "10.9.0.2", "--join", "-"];
+    let flags = ["--via", "10.9.0.1", "--join", "-"];
     h2.up_with(&flags, h1.token(&[]).as_bytes()).ok();
-    lab.wait_members(&[h1, h2]);
+    let hosts = [h1, h2];
+    lab.wait_members(&hosts);
+
+    for host in &hosts {
+        host.weft(&["down"]).ok();
+    }
+    hosts
+        .iter()
+        .for_each(|host| host.up(&["--no-local-discovery"]));
+    lab.wait_members(&hosts);
+}
+
+#[test]
+fn machines_with_one_hostname_get_different_names() {
+    let lab = Lab::new("image");
+    let subnet = lab.subnet("a");
+    let hosts = ["h1", "h2", "h3"].map(|name| lab.host(name, &subnet));
+    let up = |host: &weft_lab::Host, hostname: &str, flags: &str| {
+        let weft = host.program("weft");
+        let line = format!("hostname {hostname}; {weft} up --esp never {flags}");
+        host.run(&["unshare", "--uts", "sh", "-ec", &line]).ok();
+        host.status()["name"].as_str().unwrap().to_owned()
+    };
+    let [h1, h2, h3] = &hosts;
+    assert_eq!(up(h1, "debian", ""), "debian");
+
+    let join = format!("--join {}", h1.token(&["--reusable"]));
+    let mut names = std::thread::scope(|scope| {
+        let joins = [h2, h3].map(|host| scope.spawn(|| up(host, "debian", &join)));
+        joins.map(|join| join.join().unwrap())
+    });
+    h2.weft(&["down"]).ok();
+    assert_eq!(up(h2, "debian", ""), names[0]);
+    names.sort();
+    assert_eq!(names, ["debian-2", "debian-3"]);
+
+    h3.weft(&["down"]).ok();
+    assert_eq!(up(h3, "store", ""), "store", "it follows the hostname");
+    for host in &hosts {
+        host.weft(&["down"]).ok();
+    }
 }
 
 #[test]

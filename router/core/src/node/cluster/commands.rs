@@ -230,6 +230,10 @@ impl Cluster {
                 }
                 out.push(Output::Reply(id, Ok(Reply::Token(token.text()))));
             }
+            Command::Call(token, at, duration) => {
+                self.calls.begin(now, &token, &at, duration)?;
+                out.push(Output::Reply(id, Ok(Reply::Done)));
+            }
             Command::RemoveNode { node, force } => {
                 self.remove_node(now, id, &node, force, Cause::Unwanted, out)?
             }

@@ -116,7 +116,10 @@ impl Cluster {
         }
         let writes = !matches!(
             request,
-            Request::Publish(_) | Request::InForce { .. } | Request::Query(_)
+            Request::Publish(_)
+                | Request::InForce { .. }
+                | Request::Query(_)
+                | Request::Call { .. }
         );
         if writes && self.writing.refusal().is_some() {
             return self.refuse(now, caller, "its disk is full or broken");
@@ -173,6 +176,8 @@ impl Cluster {
                     begins,
                 });
             }
+            Request::Call { call, at } if rights.has(Rights::INVITE) => self.call(call, &at, out),
+            Request::Call { .. } => {}
             Request::Query(question) => out.push(Output::Query {
                 from: caller.node,
                 request: self.requests.begin_check(caller),

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{
-    BURST, CHUNK, JoinAnswer, JoinMessage, JoinPayload, JoinRefusal, MAX_WELCOME, Verdict, claim,
-    prologue, ready,
+    BURST, CHUNK, Call, JoinAnswer, JoinMessage, JoinPayload, JoinRefusal, MAX_WELCOME, Verdict,
+    claim, prologue, ready,
 };
 use crate::crypto::{Cipher, Random};
 use crate::identity::Identity;
@@ -31,8 +31,12 @@ use weft_model::{AddressPlan, Generation, NodeId, NodeName, Now};
 const TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY: Duration = Duration::from_millis(250);
 const MAX_RETRY: Duration = Duration::from_secs(1);
+/// Longest time for one initiation to each address.
+const MAX_ROUND: Duration = Duration::from_secs(5);
 /// Most initiations that wait for a response.
 const ATTEMPTS: usize = 16;
+/// Most addresses that calls add. Each call can be a replay from any address.
+const MAX_CALLS: usize = 32;
 /// Maximum number of chunks that are requested per round trip.
 const MAX_WINDOW: usize = 8 * BURST;
 
@@ -113,9 +117,12 @@ pub struct Joiner {
     targets: Vec<Target>,
     cookie: Option<(Cookie, UnderlayAddr)>,
     tries: usize,
+    /// Addresses that calls have added.
+    calls: usize,
     next: Now,
     give_up: Now,
     refusal: Option<JoinRefusal>,
+    refused_by: Vec<NodeId>,
     phase: Phase,
 }
 
@@ -138,9 +145,11 @@ impl Joiner {
             targets,
             cookie: None,
             tries: 0,
+            calls: 0,
             next: now,
             give_up: now.plus(TIMEOUT),
             refusal: None,
+            refused_by: Vec::new(),
             phase: Phase::Initiating(Vec::new()),
         }
     }
@@ -154,7 +163,7 @@ impl Joiner {
     ) {
         // Drop invalid datagrams silently: anybody may send some.
         let _ = match DatagramType::of(bytes) {
-            Some(DatagramType::JoinResponse) => self.on_response(now, bytes, out),
+            Some(DatagramType::JoinResponse) => self.on_response(now, from, bytes, out),
             Some(DatagramType::Cookie) => self.on_cookie(now, bytes, out),
             Some(DatagramType::Data) => self.on_data(now, from, bytes, out),
             _ => None,
@@ -221,7 +230,11 @@ impl Joiner {
         out.push(match self.refusal.take() {
             Some(refusal) => JoinerEvent::Refused(refusal),
             None => JoinerEvent::TimedOut {
-                tried: self.targets.iter().map(|target| target.addr).collect(),
+                tried: self
+                    .targets
+                    .iter()
+                    .map(|target| target.addr.far_end())
+                    .collect(),
             },
         });
     }
@@ -235,7 +248,7 @@ impl Joiner {
         }
 
         let round = (self.tries / count) as u32 + 1;
-        self.next = now.plus((RETRY * round).min(MAX_RETRY));
+        self.next = now.plus((RETRY * round).min(MAX_RETRY).min(MAX_ROUND / count as u32));
         let target = &self.targets[self.tries % count];
         self.tries += 1;
         self.initiate_at(target.member.clone(), target.addr, out);
@@ -301,8 +314,48 @@ impl Joiner {
         Some((noise, datagram, mac1))
     }
 
-    fn on_response(&mut self, now: Now, bytes: &[u8], out: &mut Vec<JoinerEvent>) -> Option<()> {
+    /// Tries the address of a calling member, unless that member has refused. The token's addresses
+    /// get their first try before, because a call may come along a path that only SSH should take.
+    fn on_call(
+        &mut self,
+        caller: NodeId,
+        from: UnderlayAddr,
+        out: &mut Vec<JoinerEvent>,
+    ) -> Option<()> {
+        let mut members = self.token.body().members.iter();
+        let member = members.find(|member| member.id == caller)?.clone();
+        let is_same =
+            |target: &Target| target.member.id == caller && target.addr.far_end() == from.far_end();
+        if self.calls >= MAX_CALLS
+            || self.refused_by.contains(&caller)
+            || self.targets.iter().any(is_same)
+        {
+            return None;
+        }
+        self.calls += 1;
+
+        let has_tried_all = self.tries >= self.targets.len();
+        self.targets.push(Target {
+            member: member.clone(),
+            addr: from,
+        });
+        if has_tried_all {
+            self.initiate_at(member, from, out);
+        }
+        Some(())
+    }
+
+    fn on_response(
+        &mut self,
+        now: Now,
+        from: UnderlayAddr,
+        bytes: &[u8],
+        out: &mut Vec<JoinerEvent>,
+    ) -> Option<()> {
         let checked = self.macs.check(bytes).ok()?;
+        if let Some(caller) = Call::caller(checked.body) {
+            return self.on_call(caller, from, out);
+        }
         let Phase::Initiating(attempts) = &mut self.phase else {
             return None;
         };
@@ -332,6 +385,7 @@ impl Joiner {
             Verdict::Refused(reason) => {
                 self.refusal = Some(JoinRefusal::Refused(reason));
                 let refused = attempt.member.id;
+                self.refused_by.push(refused);
                 self.targets.retain(|target| target.member.id != refused);
                 self.expire(now, out);
             }
@@ -476,9 +530,10 @@ impl Joiner {
 /// Order of addresses: every member's best one, then every member's second best, and so on. TCP
 /// comes last: a stateful firewall that permits UDP should see no TCP connections.
 fn targets(members: &[TokenMember]) -> Vec<Target> {
+    let ranks = members.iter().map(|member| member.addresses.len()).max();
     let mut targets = Vec::new();
     for addresses_of in [TokenMember::udp, TokenMember::tcp] {
-        for rank in 0..crate::token::MAX_ADDRESSES {
+        for rank in 0..ranks.unwrap_or_default() {
             for member in members {
                 if let Some(&addr) = addresses_of(member).get(rank) {
                     targets.push(Target {

@@ -581,3 +581,67 @@ fn a_node_without_answer_by_udp_tries_tcp() {
         assert_eq!(by_tcp.count() > 0, no_udp);
     }
 }
+
+/// The token's addresses lead nowhere, and the member calls from a third one.
+fn behind_nat() -> (Net, Token, UnderlayAddr) {
+    let mut net = Net::new(1, 31);
+    let token = token_for(&net.identities(), &net.cluster_secret, 1);
+    net.dead = vec![addr(1), addr(101)];
+    (net, token, UnderlayAddr::Udp((addr(1).ip(), 40_000).into()))
+}
+
+#[test]
+fn node_follows_only_a_call_for_its_token_by_one_of_its_members() {
+    let (mut net, token, mapped) = behind_nat();
+    let member = net.members[0].identity.id();
+    let other_token = token_for(&net.identities(), &net.cluster_secret, 2);
+    let stranger = NodeId([9; 32]);
+    net.run(Duration::from_secs(1));
+
+    for (token, id) in [(&other_token, &member), (&token, &stranger)] {
+        net.deliver(mapped, addr(JOINER), Call::new(token, id).datagram(id));
+    }
+    net.run(Duration::from_secs(5));
+    assert!(net.log.iter().all(|(_, to, _)| *to != mapped));
+
+    net.deliver(
+        mapped,
+        addr(JOINER),
+        Call::new(&token, &member).datagram(&member),
+    );
+    net.run(Duration::from_millis(200));
+    assert!(matches!(net.events[..], [JoinerEvent::Welcome { .. }]));
+}
+
+#[test]
+fn replayed_calls_cause_few_initiations_and_no_longer_wait() {
+    let (mut net, token, _) = behind_nat();
+    let member = net.members[0].identity.id();
+    net.run(Duration::from_secs(1));
+    for port in 1..=1000 {
+        let forged = UnderlayAddr::Udp(([192, 0, 2, 1], port).into());
+        net.deliver(
+            forged,
+            addr(JOINER),
+            Call::new(&token, &member).datagram(&member),
+        );
+    }
+
+    net.run(Duration::from_secs(14));
+    assert!(matches!(net.events[..], [JoinerEvent::TimedOut { .. }]));
+    assert!(net.log.len() < 200, "{}", net.log.len());
+}
+
+#[test]
+fn call_and_its_request_keep_their_format() {
+    let member = Identity::from_bytes(&Secret::new([1; 64]));
+    let token = token_for(std::slice::from_ref(&member), &Secret::new([2; 32]), 1);
+    let call = Call::new(&token, &member.id());
+    let at = vec![([192, 0, 2, 1], 6783).into()];
+    let request = weft_model::wire::encode(&crate::node::io::Request::Call { call, at });
+
+    let hex =
+        [call.datagram(&member.id()), request].map(|bytes| data_encoding::HEXLOWER.encode(&bytes));
+    let is_known = |hex: &String| crate::vectors::UNRELEASED.contains(&format!(" {hex}\n"));
+    assert!(hex.iter().all(is_known), "{hex:?}");
+}

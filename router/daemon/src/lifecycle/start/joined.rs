@@ -1,10 +1,11 @@
 //! Third phase: starts the node, and waits until it is a member of its cluster.
 
+use std::net::SocketAddr;
 use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, bail};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tracing::warn;
@@ -22,6 +23,7 @@ use weft_kernel::Host;
 use weft_life::Attachments;
 use weft_model::NodeName;
 use weft_model::control::Warning;
+use weft_model::underlay::UnderlayAddr;
 use weft_model::view::View;
 use weft_model::waits::{Limit, Usage};
 
@@ -32,6 +34,7 @@ use crate::background::{Origin, Ready};
 use crate::handover::Inheritance;
 use crate::lifecycle::state::store_identity;
 use crate::lifecycle::stop::Underway;
+use crate::unanswered;
 
 /// Timeout for joining. The node itself gives up earlier and says why.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -132,16 +135,20 @@ impl Connected {
 
         let token = config.join.as_ref().map(|token| token.expose());
         let invitation = token.and_then(|token| Token::parse(token).ok());
+        let port = invitation.as_ref().and_then(|token| token.body().port());
         let member_names = invitation.map_or_else(Vec::new, |token| token.body().names());
+        let given: Vec<SocketAddr> = config.via.iter().map(|via| via.at).collect();
+        let explain =
+            |tried: &[UnderlayAddr], after| unanswered::message(tried, after, &given, port);
         tokio::select! {
-            joined = wait_until_member(&core, host, &mut notices, facts.origin) => joined?,
+            joined = wait_until_member(&core, &mut notices, facts.origin, explain) => joined?,
             never = lost::find_by_names(&core, &member_names) => match never {},
         }
 
         store_identity(&config.state_dir)?;
         if facts.origin == Origin::Returned
             && let Some(token) = token
-            && let Err(error) = lost::find_by(&core, token).await
+            && let Err(error) = lost::find_by(&core, token, &config.via).await
         {
             warn!(%error, "can't use the invitation to find other members");
         }
@@ -210,9 +217,9 @@ fn announce(ready: &Ready, origin: Origin) {
 /// waits until it has addresses to assign.
 async fn wait_until_member(
     core: &Core,
-    host: &Host,
     notices: &mut mpsc::UnboundedReceiver<Notice>,
     origin: Origin,
+    explain_silence: impl Fn(&[UnderlayAddr], Duration) -> String,
 ) -> Result<()> {
     let mut views = core.watch();
     let knows = views.wait_for(|view| view.is_some() && origin == Origin::Returned);
@@ -221,8 +228,10 @@ async fn wait_until_member(
         while let Some(notice) = notices.recv().await {
             match notice {
                 Notice::Ready => return Ok(()),
-                Notice::JoinFailed(why) => return Err(join_error(&why, host)),
-                Notice::Fatal(text) => bail!(text),
+                Notice::JoinFailed(JoinFailure::NoAnswer { tried, after }) => {
+                    bail!(explain_silence(&tried, after))
+                }
+                Notice::JoinFailed(JoinFailure::Refused(text)) | Notice::Fatal(text) => bail!(text),
                 Notice::CheckPublish(..)
                 | Notice::CheckInForce(_)
                 | Notice::Drain(..)
@@ -275,46 +284,6 @@ fn timeout_text(view: Option<&View>, waited: Duration) -> String {
         None => "for the cause, run on a member: weft status".to_owned(),
     };
     format!("this host was admitted, but got no addresses within {seconds} s: {cause}")
-}
-
-fn join_error(failure: &JoinFailure, host: &Host) -> anyhow::Error {
-    match failure {
-        JoinFailure::Refused(why) => anyhow!("{why}"),
-        JoinFailure::NoAnswer { tried, after } => {
-            let tried: Vec<String> = tried.iter().map(ToString::to_string).collect();
-            anyhow!(
-                "no answer from {} within {} s. Possible causes: a firewall blocks UDP to that \
-                 port (if it can't be opened, create the token on a member that runs with \
-                 --tcp-port); the member is down or has a new address; the token is for another \
-                 cluster, older than the cluster's secret, incomplete or not valid by the members' \
-                 clocks. To create a new token there: weft token{}",
-                tried.join(", "),
-                after.as_secs(),
-                shared_network(host)
-            )
-        }
-    }
-}
-
-/// Hint for hosts that are connected only by a VPN or a bridge, whose addresses weft does not
-/// announce by itself.
-fn shared_network(host: &Host) -> String {
-    let inward = host.inward_addresses().unwrap_or_default();
-    let here: Vec<String> = inward
-        .iter()
-        .take(4)
-        .map(|(device, ip)| format!("{device} {ip}"))
-        .collect();
-
-    if here.is_empty() {
-        String::new()
-    } else {
-        format!(
-            ". If the hosts are connected only by a VPN or a bridge (here {}), first run on each \
-             of them, with its address there: weft up --advertise ADDRESS",
-            here.join(", ")
-        )
-    }
 }
 
 #[cfg(test)]

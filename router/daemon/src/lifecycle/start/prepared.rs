@@ -162,7 +162,7 @@ fn decide(config: &UpConfig, host: &Host, contents: &Contents<'_>) -> Result<Dec
     let start = match (origin, token) {
         (Origin::Returned, _) => Start::Resume(contents.past),
         (Origin::Joined, Some(token)) => Start::Join {
-            token: Box::new(token),
+            token: Box::new(token.via(&config.via)),
             in_use: in_use(host)?,
             key_is_new: contents.key_is_new,
         },

@@ -30,14 +30,6 @@ impl Host {
         Ok(ips)
     }
 
-    /// Returns the addresses on bridges and tunnels, with device names. Only an administrator knows
-    /// whether other hosts can reach them.
-    pub fn inward_addresses(&self) -> Result<Vec<(String, IpAddr)>> {
-        let found = self.usable_addresses()?.into_iter();
-        let inward = found.filter(|found| !found.is_outward);
-        Ok(inward.map(|found| (found.device, found.ip)).collect())
-    }
-
     /// Returns one address per link that reaches all hosts on it, with port 0: the broadcast
     /// address, or the all-nodes multicast address if the link has no IPv4. Routers forward neither
     /// of them.
@@ -74,7 +66,6 @@ impl Host {
 struct Usable {
     ip: IpAddr,
     net: IpNet,
-    device: String,
     index: u32,
     /// Whether the device certainly connects to other hosts.
     is_outward: bool,
@@ -95,7 +86,6 @@ fn usable_addresses(rtnl: &Rtnl) -> io::Result<Vec<Usable>> {
         (is_usable(&ip) && is_others(link)).then(|| Usable {
             ip,
             net: address.net,
-            device: link.name.clone(),
             index: link.index,
             is_outward: !is_inward(link) || uplinks.contains(&link.index),
         })
