@@ -143,6 +143,7 @@ pub(super) async fn own(status: Status, has_data: bool) -> Result<Own> {
         members,
         pods: pods.map(pod_of).collect(),
         range: status.range,
+        port: status.port,
     })
 }
 

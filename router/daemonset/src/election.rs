@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnet::Ipv4Net;
-use weft_core::token::TokenBody;
+use weft_core::token::{MAX_MEMBERS, TokenBody};
 use weft_model::control::TokenRequest;
 use weft_model::objects::{Liveness, NodeRow};
 
@@ -29,6 +29,8 @@ pub(super) struct Own {
     /// The containers that this node has attached.
     pub(super) pods: Vec<Pod>,
     pub(super) range: Ipv4Net,
+    /// UDP port between nodes.
+    pub(super) port: u16,
     /// The cluster is known to have services, rules or the like, which a move would lose.
     pub(super) has_data: bool,
     /// Says which running pod has an address that belongs to another node now.
@@ -139,12 +141,28 @@ pub(super) fn next_step(own: &Own, stored: &Stored<'_>, now: u64) -> Step {
 
     let is_current = invitation.is_reusable()
         && now < invitation.issued_at + RENEW_AFTER
-        && own.is_up(&invitation.issuer.short());
+        && own.is_up(&invitation.issuer.short())
+        && !lacks_member(own, invitation);
     if is_current || !may_invite {
         Step::Stay
     } else {
         Step::Renew
     }
+}
+
+/// Whether this node's own invitation has room for a further member, which may be the only one that
+/// a new node reaches.
+fn lacks_member(own: &Own, invitation: &TokenBody) -> bool {
+    let is_named = |row: &NodeRow| {
+        invitation
+            .contacts()
+            .any(|named| named.id.short() == row.node)
+    };
+    let is_missing =
+        |row: &NodeRow| row.liveness == Liveness::Alive && row.may_invite() && !is_named(row);
+    invitation.issuer.short() == own.me.node
+        && invitation.members.len() < MAX_MEMBERS
+        && own.members.iter().any(is_missing)
 }
 
 fn step_in_conflict(own: &Own, stored: &Stored<'_>, other: &str) -> Step {

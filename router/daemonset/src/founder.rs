@@ -1,6 +1,6 @@
-//! Decides which nodes may create the cluster. The others must reach the founder to join, and can't
-//! if it is behind NAT. A node can't test that alone, so all nodes rank each other by their
-//! addresses.
+//! Decides which nodes may create the cluster. The others must reach the founder to join, or get
+//! its calls, and neither works between two NATs. A node can't test that alone, so all nodes rank
+//! each other by their addresses.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -123,7 +123,7 @@ async fn api_servers(api: &ApiClient) -> Result<Vec<Ipv4Addr>, RequestError> {
 }
 
 /// Returns the names of the Nodes on which one of weft's pods is scheduled.
-async fn nodes_with_weft(api: &ApiClient) -> Result<BTreeSet<String>, RequestError> {
+pub(super) async fn nodes_with_weft(api: &ApiClient) -> Result<BTreeSet<String>, RequestError> {
     let namespace = api.own_namespace().await?;
     let path = format!("/api/v1/namespaces/{namespace}/pods?{OWN_PODS}");
     let pods: Vec<Value> = api.list(&path).await?.items;

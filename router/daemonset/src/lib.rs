@@ -5,8 +5,9 @@
 //! the Secret. The API server accepts only one write for each version of the Secret, so the other
 //! nodes join the winner's cluster before they have pods. Members renew the invitation, so that it
 //! is valid and names live hosts. They also annotate their Nodes, because the Secret is deleted
-//! with the manifest.
+//! with the manifest. They call the Nodes that have not joined, which may not reach them.
 
+mod calls;
 mod daemon;
 mod departures;
 mod election;

@@ -1,3 +1,4 @@
+use weft_core::token::TokenMember;
 use weft_model::{ClusterId, Label, NodeId};
 
 use super::*;
@@ -40,6 +41,7 @@ pub(crate) fn own(up: &[u8], down: &[u8]) -> Own {
         members: up.iter().chain(down).map(row).collect(),
         pods: Vec::new(),
         range: "10.32.0.0/12".parse().unwrap(),
+        port: 6783,
         has_data: false,
         lost_address: None,
     }
@@ -89,8 +91,26 @@ fn invitation(cluster: u8) -> TokenBody {
         issued_at: 1000,
         expires_at: 5000,
         uses: 0,
-        members: Vec::new(),
+        members: (1..=3).map(contact).collect(),
     }
+}
+
+fn contact(member: u8) -> TokenMember {
+    TokenMember {
+        id: NodeId([member; 32]),
+        noise_key: [member; 32],
+        addresses: vec![([192, 0, 2, member], 6783).into()],
+        tcp_port: None,
+    }
+}
+
+#[test]
+fn issuer_adds_a_new_member_to_its_invitation() {
+    let invitation = invitation(OURS);
+    let next = |up, down| step(&own(up, down), Some(&invitation), 1000);
+    assert_eq!(next(&[1, 2, 4], &[]), Step::Renew);
+    assert_eq!(next(&[2, 1, 4], &[]), Step::Stay);
+    assert_eq!(next(&[1, 2], &[4]), Step::Stay);
 }
 
 fn step(own: &Own, invitation: Option<&TokenBody>, now: u64) -> Step {

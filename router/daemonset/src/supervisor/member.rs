@@ -13,7 +13,7 @@ use crate::daemon::{self, Start};
 use crate::election::{self, Conflict, Own, Standing, Step, Stored};
 use crate::nodes::{self, Node};
 use crate::secret::{Changes, Content, Entry};
-use crate::{departures, plugin, readiness};
+use crate::{calls, departures, plugin, readiness};
 
 impl Supervisor<'_> {
     /// Compares the running daemon's cluster with the Secret.
@@ -52,13 +52,17 @@ impl Supervisor<'_> {
             Step::Stay => {
                 self.settle(own, node.as_ref(), &content).await?;
                 check_invitation(&stored, now)?;
+                if let Some(invitation) = &content.invitation {
+                    calls::request(&self.api, own, invitation, now).await?;
+                }
                 departures::check_equal_rights(own, &content.entries)?;
                 Ok(Next::Settled)
             }
             Step::Renew => {
                 let renewed = self.invite(own, &content, Changes::default()).await;
                 self.settle(own, node.as_ref(), &content).await?;
-                renewed.map(|()| Next::Settled)
+                // The calls need the new invitation.
+                renewed.map(|()| Next::Waiting)
             }
             Step::Found => self.found(own, &content).await,
             Step::Claim => self.claim(own, &content, Changes::default()).await,

@@ -66,14 +66,56 @@ fn node_behind_nat_works_with_its_address_in_weft() {
     cluster.wait("kubectl logs works again", logs_work);
 }
 
+#[test]
+fn control_plane_joins_a_founder_behind_nat() {
+    let mut cluster = Cluster::with_services("kubernetes-founder", "10.96");
+    cluster.add_node(&[]);
+    let home = cluster.lab.random_nat("home", &cluster.subnet);
+    cluster.add_node_in(&home, &[]);
+    let other = cluster.lab.random_nat("other", &cluster.subnet);
+    cluster.add_node_in(&other, &[]);
+
+    // With a public address in its Node, n1 ranks as high as the control plane.
+    let restart = format!(
+        "ip addr add 203.0.113.9/32 dev lo; systemctl stop kubelet; cd /etc/kubernetes; systemd-run \
+         --same-dir --unit kubelet '{}' --kubeconfig config --config kubelet.yaml --node-ip 203.0.113.9",
+        program("kubelet")
+    );
+    cluster.nodes[1].sh(&restart).ok();
+    cluster.wait("the Node has the public address", || {
+        cluster
+            .kubectl("get node n1 -o wide")
+            .ok()
+            .contains("203.0.113.9")
+    });
+
+    signal_kubelet(&cluster, 0, "STOP");
+    cluster.apply(&example("kubernetes/weft.yaml"));
+    cluster.wait("n1 stores its invitation", || {
+        let secret = cluster.kubectl("-n kube-system get secret weft -o yaml");
+        secret.ok().contains(" invitation: ")
+    });
+    assert_eq!(cluster.nodes[1].status()["nodes_alive"], 1);
+
+    // n2 reaches only the control plane.
+    signal_kubelet(&cluster, 0, "CONT");
+    for (node, members) in [(0, 2), (2, 3)] {
+        cluster.wait(&format!("n{node} joins"), || {
+            cluster.nodes[node].status()["nodes_alive"].as_u64() >= Some(members)
+        });
+    }
+    cluster.wait_for_rollout();
+}
+
+fn signal_kubelet(cluster: &Cluster, node: usize, signal: &str) {
+    let kill = format!("kill -{signal} $(systemctl show --value -p MainPID kubelet)");
+    cluster.nodes[node].sh(&kill).ok();
+}
+
 /// weft's pod starts on n1, which is behind NAT, then on n2, and last on the control plane.
 fn install_behind_nat_first(cluster: &Cluster) {
-    let signal_kubelet = |node: usize, signal: &str| {
-        let kill = format!("kill -{signal} $(systemctl show --value -p MainPID kubelet)");
-        cluster.nodes[node].sh(&kill).ok();
-    };
-    signal_kubelet(0, "STOP");
-    signal_kubelet(2, "STOP");
+    signal_kubelet(cluster, 0, "STOP");
+    signal_kubelet(cluster, 2, "STOP");
     cluster.apply(&example("kubernetes/weft.yaml"));
     cluster.wait("n1 leaves the cluster to the others", || {
         let reason = cluster.nodes[1].sh("cat /run/weft/pods-refused").stdout;
@@ -81,7 +123,7 @@ fn install_behind_nat_first(cluster: &Cluster) {
     });
 
     for (node, members) in [(2, 2), (0, 3)] {
-        signal_kubelet(node, "CONT");
+        signal_kubelet(cluster, node, "CONT");
         cluster.wait(&format!("n{node} and n1 are in one cluster"), || {
             cluster.nodes[1].status()["nodes_alive"] == members
         });
