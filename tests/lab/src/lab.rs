@@ -243,18 +243,50 @@ impl Lab {
         self.nat_that(name, outer, "masquerade fully-random")
     }
 
-    fn nat_that(&self, name: &str, outer: &Subnet, maps: &str) -> Subnet {
+    /// Creates a subnet with a router of its own, whose interface `up0` is on `outer`. Its IPv4
+    /// addresses have no route from outside. With `prefix6`, it has routed IPv6 addresses.
+    pub(crate) fn behind_router(
+        &self,
+        name: &str,
+        outer: &Subnet,
+        prefix4: [u8; 3],
+        prefix6: Option<u16>,
+    ) -> Subnet {
         let netns = self.netns(&format!("nat-{name}"));
         make_router(&netns);
-        let (uplink, _) = outer.next();
+        let (uplink, uplink6) = outer.next();
         join(&netns, "up0", outer, &format!("p-{name}"));
         netns.ip_each(&[
             format!("addr add {uplink}/24 dev up0"),
             format!("route add default via {}", outer.gateway4()),
         ]);
+
+        let subnet = Subnet {
+            netns,
+            bridge: format!("br-{name}"),
+            prefix4,
+            prefix6: uplink6.and(prefix6),
+            taken: std::sync::Arc::default(),
+        };
+        make_bridge(&subnet);
+        if let (Some(net), Some(uplink), Some(gateway)) = (subnet.v6(0), uplink6, outer.gateway6())
+        {
+            subnet.netns.ip_each(&[
+                format!("addr add {uplink}/64 dev up0 nodad"),
+                format!("route add ::/0 via {gateway}"),
+            ]);
+            outer
+                .netns
+                .ip_each(&[format!("route add {net}/64 via {uplink}")]);
+        }
+        subnet
+    }
+
+    fn nat_that(&self, name: &str, outer: &Subnet, maps: &str) -> Subnet {
+        let subnet = self.behind_router(name, outer, [192, 168, 90 + self.next_subnet()], None);
         // Drops unsolicited packets before connection tracking, as home routers do: tracking them
         // would occupy the port.
-        netns.nft(&format!(
+        subnet.netns.nft(&format!(
             "table ip lab {{
                 chain post {{
                     type nat hook postrouting priority 100;
@@ -273,14 +305,6 @@ impl Lab {
             }}
             "
         ));
-        let subnet = Subnet {
-            netns,
-            bridge: format!("br-{name}"),
-            prefix4: [192, 168, 90 + self.next_subnet()],
-            prefix6: None,
-            taken: std::sync::Arc::default(),
-        };
-        make_bridge(&subnet);
         subnet
     }
 

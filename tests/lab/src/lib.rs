@@ -14,6 +14,7 @@
 
 mod capture;
 mod clock;
+mod cloud;
 mod command;
 mod comparison;
 mod container;
@@ -43,6 +44,7 @@ mod uplinks;
 mod wireguard;
 
 pub use capture::{Capture, Frame};
+pub use cloud::{Cloud, SecurityGroup};
 pub use command::{Out, Spawned, run_command, signal};
 pub use comparison::{Comparison, Side, Site};
 pub use container::Container;

@@ -79,6 +79,13 @@ impl Server {
         self.switch_on();
     }
 
+    /// Waits until a command on it has shut it down, and boots it again.
+    pub fn complete_reboot(&mut self) {
+        let first = self.first.as_mut().expect("it is switched on");
+        wait_until("the server has shut down", 60, || first.ended().is_some());
+        self.reboot();
+    }
+
     /// The host of the lab it runs on.
     pub fn host(&self) -> &Host {
         &self.host

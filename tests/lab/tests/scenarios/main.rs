@@ -20,6 +20,7 @@ mod busy;
 mod carriers;
 mod choice;
 mod clocks;
+mod clouds;
 mod cluster_status;
 mod cni;
 mod comparison;

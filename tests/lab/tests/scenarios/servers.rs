@@ -1,5 +1,6 @@
 //! Rented servers that are set up from a laptop by ssh, with real systemd and sshd.
 
+mod clouds;
 mod interruptions;
 mod joins;
 mod operation;

@@ -1,5 +1,5 @@
-//! Runs the commands of docs/tutorial.md on a laptop with three servers, and compares their output
-//! with the page.
+//! Runs the commands of docs/tutorial.md on a laptop with servers in three clouds, and compares
+//! their output with the page.
 //!
 //! A `sh` block runs on the laptop. Another block is a file, whose path is the code span at the end
 //! of the text above it. A `text` block is the output of the commands before it.
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use weft_lab::{Host, Lab, Out, Server, run_command};
 
+use crate::clouds::PRIVATE;
 use crate::servers::{Laptop, TRACES};
 
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
@@ -139,13 +140,14 @@ fn commands_of_the_tutorial_print_what_it_shows() {
         .0
         .run(&["ln", "-sf", &Host::binary("weft"), "/usr/local/bin/weft"])
         .ok();
-    let servers = ["host1", "host2", "host3"].map(|name| {
-        let server = Server::with_docker(&lab.host(name, &subnet));
+    let mut servers = ["host1", "host2", "host3"].map(|name| {
+        let cloud = lab.cloud(&format!("c-{name}"), &subnet, PRIVATE);
+        let server = Server::with_docker(&cloud.host(&lab, name));
         add_images(&server);
         // As in all scenarios: ESP depends on the kernel and its speed.
         server.write("/etc/weft/weft.toml", "esp = \"never\"\n");
         laptop.may_enter(&server, "root");
-        let address = server.host().v4();
+        let address = cloud.public(server.host());
         laptop
             .0
             .sh(&format!(
@@ -166,6 +168,11 @@ fn commands_of_the_tutorial_print_what_it_shows() {
             } => expect_output(&lab, &laptop, script, output),
             Step::Run { script, .. } if script.starts_with("weft ui ") => {
                 open_page(&lab, &laptop, script)
+            }
+            Step::Run { script, .. } if script.contains(" reboot") => {
+                // A connection may end before its command does.
+                paste(&laptop, &format!("set +e\n{script}"));
+                servers.iter_mut().for_each(Server::complete_reboot);
             }
             Step::Run { script, .. } => println!("{script}{}", paste(&laptop, script).ok()),
         }
