@@ -13,7 +13,6 @@ use weft_model::underlay::{Dscp, UnderlayAddr};
 use weft_model::wire::FrameKind;
 use weft_model::{AddressPlan, NodeId, PeerNumber, Secret};
 
-use crate::packet::checksum::pseudo_header;
 use crate::packet::coalesce::Span;
 use crate::packet::ecn::NOT_ECT;
 use crate::packet::fragments::MAX_WHOLE;
@@ -28,6 +27,7 @@ use crate::path::outbound::Outbound;
 use crate::path::route::Destination;
 use crate::path::shared::Shared;
 use crate::path::table::{PeerEntry, PeerTable, States, Table};
+use weft_model::checksum::pseudo_header;
 
 const NEAR: UnderlayAddr = at(1);
 const FAR: UnderlayAddr = at(2);

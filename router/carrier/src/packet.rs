@@ -1,7 +1,6 @@
 //! Processing of packets and frames, without I/O.
 
 pub(crate) mod bundle;
-pub(crate) mod checksum;
 pub(crate) mod coalesce;
 pub(crate) mod ecn;
 pub(crate) mod fragments;

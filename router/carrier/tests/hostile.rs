@@ -89,13 +89,8 @@ fn segments(random: &mut Random, sequence: &mut u32) -> Vec<Vec<u8>> {
 fn fill_checksum(packet: &mut [u8]) {
     packet[10..12].fill(0);
     let length = (usize::from(packet[0] & 15) * 4).clamp(20, packet.len());
-    let words = packet[..length].chunks(2);
-    let sum: u32 = words
-        .map(|word| u32::from(word[0]) << 8 | u32::from(*word.get(1).unwrap_or(&0)))
-        .sum();
-    let folded = (sum & 0xffff) + (sum >> 16);
-    let folded = (folded & 0xffff) + (folded >> 16);
-    packet[10..12].copy_from_slice(&(!(folded as u16)).to_be_bytes());
+    let sum = weft_model::checksum::of(&packet[..length]);
+    packet[10..12].copy_from_slice(&sum);
 }
 
 fn bundle(packets: &[Vec<u8>]) -> Vec<u8> {

@@ -7,6 +7,7 @@
 pub mod admissions;
 mod backoff;
 pub mod carrier;
+pub mod checksum;
 pub mod claims;
 pub mod compose;
 pub mod control;

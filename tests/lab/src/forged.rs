@@ -2,6 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use weft_model::checksum;
+
 use crate::host::Host;
 use crate::lab::Lab;
 
@@ -94,8 +96,8 @@ impl Forged<'_> {
             let length = u32::try_from(datagram.len()).expect("a short packet");
             let ends = [v6(self.from).octets(), v6(self.to).octets()].concat();
             let rest = [length.to_be_bytes(), u32::from(UDP).to_be_bytes()].concat();
-            let sum = checksum(&[ends, rest, datagram.clone()].concat());
-            datagram[6..8].copy_from_slice(&sum.to_be_bytes());
+            let sum = checksum::of(&[ends, rest, datagram.clone()].concat());
+            datagram[6..8].copy_from_slice(&sum);
         }
         datagram
     }
@@ -124,8 +126,8 @@ fn ipv4(from: Ipv4Addr, to: Ipv4Addr, payload: &[u8], fragment: u16) -> Vec<u8> 
     header.extend([64, 17, 0, 0]);
     header.extend(from.octets());
     header.extend(to.octets());
-    let sum = checksum(&header);
-    header[10..12].copy_from_slice(&sum.to_be_bytes());
+    let sum = checksum::of(&header);
+    header[10..12].copy_from_slice(&sum);
     header.extend(payload);
     header
 }
@@ -138,16 +140,6 @@ fn ipv6(from: Ipv6Addr, to: Ipv6Addr, next: u8, payload: &[u8]) -> Vec<u8> {
     packet.extend([from.octets(), to.octets()].concat());
     packet.extend(payload);
     packet
-}
-
-/// RFC 1071.
-fn checksum(bytes: &[u8]) -> u16 {
-    let words = bytes
-        .chunks(2)
-        .map(|word| [word[0], *word.get(1).unwrap_or(&0)]);
-    let sum: u32 = words.map(|word| u32::from(u16::from_be_bytes(word))).sum();
-    let folded = (sum & 0xffff) + (sum >> 16);
-    !u16::try_from((folded & 0xffff) + (folded >> 16)).expect("a folded sum")
 }
 
 /// Writes packets with their lengths to a file, [`TIMES`] times each, as `lab-tool replay` expects

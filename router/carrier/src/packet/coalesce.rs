@@ -13,10 +13,10 @@ mod frames;
 use std::io::IoSlice;
 
 use crate::counters::Dropped;
-use crate::packet::checksum::{Sum, pseudo_header};
 use crate::packet::inner::{Inner, TCP, UDP};
 use crate::packet::offload::TapOffloads;
 use crate::packet::segment::addresses;
+use weft_model::checksum::{Sum, pseudo_header};
 
 pub(crate) use frames::Frame;
 use frames::Writer;

@@ -5,8 +5,8 @@
 use weft_model::underlay::Dscp;
 
 use crate::counters::Dropped;
-use crate::packet::checksum::Sum;
 use crate::packet::inner::Inner;
+use weft_model::checksum::Sum;
 
 /// The ECN field within the traffic class byte (RFC 3168 §5).
 pub(crate) const MASK: u8 = 0b11;

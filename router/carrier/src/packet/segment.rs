@@ -4,11 +4,11 @@
 //! needed.
 
 use crate::counters::Dropped;
-use crate::packet::checksum::{Sum, pseudo_header};
 use crate::packet::inner::{Addresses, Inner, TCP, UDP};
 use crate::packet::vnet::{
     ETHERNET_LEN, GSO_ECN, GSO_NONE, GSO_TCPV4, GSO_TCPV6, GSO_UDP_L4, NEEDS_CSUM, VnetHeader,
 };
+use weft_model::checksum::{Sum, pseudo_header};
 
 const FIN: u8 = 0x01;
 const PSH: u8 = 0x08;

@@ -10,7 +10,6 @@ use weft_model::multicast::Destination;
 use weft_model::{AddressPlan, NodeId, layout};
 
 use crate::counters::Dropped;
-use crate::packet::checksum::pseudo_header;
 use crate::packet::inner::{self, Addresses, Inner, Sources};
 use crate::packet::parts::Parts;
 use crate::packet::segment::{self, Prepared, addresses, checksum_offset};
@@ -18,6 +17,7 @@ use crate::packet::vnet::{ETHERNET_LEN, FRAME_HEAD, NEEDS_CSUM, VNET_LEN, VnetHe
 use crate::path::batch::{Batch, Wire};
 use crate::path::shared::{GroupFrame, Shared};
 use crate::path::table::Table;
+use weft_model::checksum::pseudo_header;
 
 /// Sends packets of this host's containers.
 pub(crate) struct GroupSender {

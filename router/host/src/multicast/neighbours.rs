@@ -4,6 +4,8 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
+use weft_model::checksum::pseudo_header;
+
 use super::packet::{ICMPV6, Packet};
 
 const SOLICITATION: u8 = 135;
@@ -34,9 +36,8 @@ pub(super) fn advertisement(target: Ipv6Addr, mac: [u8; 6], to: IpAddr) -> Optio
 
     let addresses = [target.octets(), to.octets()].concat();
     let length = message.len() as u16;
-    let pseudo = [&addresses[..], &length.to_be_bytes(), &[0, ICMPV6]].concat();
-    let sum = !checksum(&[&pseudo[..], &message].concat());
-    message[2..4].copy_from_slice(&sum.to_be_bytes());
+    let sum = pseudo_header(&addresses, ICMPV6, message.len()).add(&message);
+    message[2..4].copy_from_slice(&sum.finish());
 
     let mut packet = vec![0x60, 0, 0, 0];
     packet.extend(length.to_be_bytes());
@@ -44,17 +45,6 @@ pub(super) fn advertisement(target: Ipv6Addr, mac: [u8; 6], to: IpAddr) -> Optio
     packet.extend(addresses);
     packet.extend(message);
     Some(packet)
-}
-
-/// Sum of all 16-bit words in one's complement (RFC 1071).
-fn checksum(bytes: &[u8]) -> u16 {
-    let words = bytes.chunks(2).map(|word| {
-        let low = word.get(1).copied().unwrap_or_default();
-        u32::from(u16::from_be_bytes([word[0], low]))
-    });
-    let sum = words.sum::<u32>();
-    let sum = (sum >> 16) + (sum & 0xffff);
-    ((sum >> 16) + (sum & 0xffff)) as u16
 }
 
 #[cfg(test)]
@@ -74,7 +64,10 @@ mod tests {
         assert_eq!((parsed.from, parsed.to), (target.into(), to));
         assert_eq!(parsed.payload[..2], [136, 0]);
         let pseudo = [&packet[8..40], &[0, 32, 0, 58]].concat();
-        assert_eq!(checksum(&[&pseudo, parsed.payload].concat()), 0xffff);
+        assert_eq!(
+            weft_model::checksum::of(&[&pseudo, parsed.payload].concat()),
+            [0, 0]
+        );
     }
 
     #[test]

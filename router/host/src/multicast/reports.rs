@@ -257,17 +257,11 @@ mod tests {
 
     #[test]
     fn checksums_of_the_queries_are_valid() {
-        let sum = |bytes: &[u8]| {
-            let words = bytes
-                .chunks(2)
-                .map(|w| u32::from(u16::from_be_bytes([w[0], w[1]])));
-            words.fold(0, |sum, word| (sum + word) % 0xffff)
-        };
-        assert_eq!(sum(&QUERY4[..24]), 0);
-        assert_eq!(sum(&QUERY4[24..]), 0);
         // Pseudo-header: both addresses, length and protocol.
-        let pseudo = [&QUERY6[8..40], &[0, 28, 0, 58]].concat();
-        assert_eq!((sum(&pseudo) + sum(&QUERY6[48..])) % 0xffff, 0);
+        let ipv6 = [&QUERY6[8..40], &[0, 28, 0, 58], &QUERY6[48..]].concat();
+        for covered in [&QUERY4[..24], &QUERY4[24..], &ipv6] {
+            assert_eq!(weft_model::checksum::of(covered), [0, 0]);
+        }
     }
 
     proptest! {

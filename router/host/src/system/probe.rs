@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use crate::system::socket_timeout::is_timeout;
 use socket2::{Domain, Protocol, Socket, Type};
-use weft_model::Proto;
 use weft_model::reach::Traffic;
+use weft_model::{Proto, checksum};
 
 /// Within the cluster, replies take milliseconds. TCP repeats a lost SYN after one second, which
 /// must still count.
@@ -142,13 +142,8 @@ fn request(is_ipv6: bool, nonce: &[u8; 8], length: u16) -> Vec<u8> {
     packet.resize(packet.len().max(usize::from(length & !1)), 0);
 
     if !is_ipv6 {
-        let words = packet
-            .chunks(2)
-            .map(|w| u32::from(w[0]) << 8 | u32::from(w[1]));
-        let sum: u32 = words.sum();
-        let folded = (sum & 0xffff) + (sum >> 16);
-        let checksum = !((folded & 0xffff) + (folded >> 16)) as u16;
-        packet[2..4].copy_from_slice(&checksum.to_be_bytes());
+        let sum = checksum::of(&packet);
+        packet[2..4].copy_from_slice(&sum);
     }
     packet
 }
@@ -192,11 +187,7 @@ mod tests {
         let nonce = [1, 2, 3, 4, 5, 6, 7, 8];
         let packet = request(false, &nonce, 0);
         assert_eq!(request(false, &nonce, 1411).len(), 1410);
-        let words = packet
-            .chunks(2)
-            .map(|w| u32::from(w[0]) << 8 | u32::from(w[1]));
-        let sum: u32 = words.sum();
-        assert_eq!((sum & 0xffff) + (sum >> 16), 0xffff, "RFC 1071");
+        assert_eq!(checksum::of(&packet), [0, 0], "RFC 1071");
         let mut reply = vec![0x45; 20];
         reply.extend(&packet);
         reply[20] = 0;

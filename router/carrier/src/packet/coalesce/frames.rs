@@ -6,13 +6,13 @@ use std::io::IoSlice;
 use weft_model::underlay::Offload;
 
 use super::{Group, MAX_SEGMENTS, PSH, Span};
-use crate::packet::checksum::{Sum, pseudo_header};
 use crate::packet::inner::{self, UDP};
 use crate::packet::segment::{addresses, checksum_offset, fill_v4_checksum};
 use crate::packet::vnet::{
     ETHERNET_LEN, FRAME_HEAD, GSO_NONE, GSO_TCPV4, GSO_TCPV6, GSO_UDP_L4, NEEDS_CSUM, VNET_LEN,
     VnetHeader, ether_type,
 };
+use weft_model::checksum::{Sum, pseudo_header};
 
 /// Maximum length of all headers: virtio, Ethernet, and IPv4 and TCP with all options.
 const MAX_HEAD: usize = FRAME_HEAD + 60 + 60;

@@ -1,5 +1,4 @@
 use super::*;
-use crate::packet::checksum::tests::naive;
 use crate::packet::inner::{self, tests::ip};
 use proptest::prelude::*;
 use std::net::IpAddr;
@@ -13,6 +12,10 @@ fn ends(is_v6: bool) -> (IpAddr, IpAddr) {
     } else {
         ("10.32.0.1".parse().unwrap(), "10.33.0.2".parse().unwrap())
     }
+}
+
+fn sum_of(bytes: &[u8]) -> u16 {
+    u16::from_be_bytes(Sum::default().add(bytes).partial())
 }
 
 /// Builds a TCP packet as a socket sends it, with complete checksums.
@@ -44,10 +47,10 @@ fn with_checksums(is_v6: bool, protocol: u8, field: usize, rest: Vec<u8>) -> Vec
     let (src, dst) = ends(is_v6);
     let mut packet = ip(src, dst, protocol, &rest);
     let at = packet.len() - rest.len();
-    let sum = !naive(&pseudo(&packet, protocol));
+    let sum = !sum_of(&pseudo(&packet, protocol));
     packet[at + field..at + field + 2].copy_from_slice(&sum.to_be_bytes());
     if !is_v6 {
-        let sum = !naive(&packet[..20]);
+        let sum = !sum_of(&packet[..20]);
         packet[10..12].copy_from_slice(&sum.to_be_bytes());
     }
     packet
@@ -63,11 +66,11 @@ fn pseudo(packet: &[u8], protocol: u8) -> Vec<u8> {
     bytes
 }
 
-/// Verifies the checksums of a whole packet with a simple implementation.
+/// Verifies the checksums of a whole packet.
 pub(crate) fn checksums_are_right(packet: &[u8]) -> bool {
     let is_v6 = packet[0] >> 4 == 6;
     let protocol = if is_v6 { packet[6] } else { packet[9] };
-    (is_v6 || naive(&packet[..20]) == 0xffff) && naive(&pseudo(packet, protocol)) == 0xffff
+    (is_v6 || sum_of(&packet[..20]) == 0xffff) && sum_of(&pseudo(packet, protocol)) == 0xffff
 }
 
 /// Returns the virtio header of a super-packet with segments of `size`.
@@ -93,7 +96,7 @@ fn filled(mut packet: Vec<u8>) -> Vec<u8> {
     };
     let field = at + checksum_offset(protocol).unwrap();
     packet[field..field + 2].fill(0);
-    let mut sum = !naive(&pseudo(&packet, protocol));
+    let mut sum = !sum_of(&pseudo(&packet, protocol));
     if sum == 0 && protocol == UDP {
         sum = 0xffff;
     }
@@ -186,7 +189,7 @@ fn a_checksum_is_completed_where_the_receiver_would_not_find_it() {
     let mut out = vec![0; cut.length(1)];
     cut.write(&whole, 1, &mut out);
     let alone = [&out[..6], &[UDP], &out[7..40], &out[48..]].concat();
-    assert_eq!(naive(&pseudo(&alone, UDP)), 0xffff);
+    assert_eq!(sum_of(&pseudo(&alone, UDP)), 0xffff);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use nix::errno::Errno;
 use nix::net::if_::if_nametoindex;
 use socket2::{Domain, Protocol, Socket, Type};
 use weft_model::layout::{HOST_VETH_FAR, HOST_VETH_MAC, UDP_CARRIER, container_mac, peer_mac};
-use weft_model::{EndpointId, PeerNumber};
+use weft_model::{EndpointId, PeerNumber, checksum};
 
 use crate::error::{Doing, Result};
 use crate::linux::machine::host::Host;
@@ -251,7 +251,7 @@ fn encode(header: &Segment) -> Option<(u16, Vec<u8>)> {
             let mut head = vec![0x45, 0, length[0], length[1], 0, 0, 0x40, 0, 64, TCP, 0, 0];
             let pseudo = [from.octets(), to.octets()].concat();
             head.extend(&pseudo);
-            let sum = checksum(&head).to_be_bytes();
+            let sum = checksum::of(&head);
             head[10..12].copy_from_slice(&sum);
             (head, pseudo, libc::ETH_P_IP)
         }
@@ -273,19 +273,9 @@ fn encode(header: &Segment) -> Option<(u16, Vec<u8>)> {
     segment.resize(TCP_HEADER, 0);
 
     let covered = [&pseudo[..], &[0, TCP, 0, TCP_HEADER as u8], &segment].concat();
-    segment[16..18].copy_from_slice(&checksum(&covered).to_be_bytes());
+    segment[16..18].copy_from_slice(&checksum::of(&covered));
     packet.append(&mut segment);
     Some((u16::try_from(ether_type).ok()?, packet))
-}
-
-/// Internet checksum (RFC 1071) of an even number of bytes.
-pub(crate) fn checksum(bytes: &[u8]) -> u16 {
-    let words = bytes.as_chunks::<2>().0.iter();
-    let mut sum: u32 = words.map(|word| u32::from(u16::from_be_bytes(*word))).sum();
-    while sum > 0xffff {
-        sum = (sum & 0xffff) + (sum >> 16);
-    }
-    !(sum as u16)
 }
 
 #[cfg(test)]

@@ -15,8 +15,8 @@ use super::*;
 use crate::filter::fastpath::program::{Known, Place, VethValue};
 use crate::filter::fastpath::{Backend, FastMemory};
 use crate::filter::fastpath::{Owner, Route, Segment};
-use crate::linux::container::stale_tcp::checksum;
 use crate::linux::system::bpf::{Map, MapKind};
+use weft_model::checksum;
 
 /// `TC_ACT_REDIRECT` in linux/pkt_cls.h.
 const REDIRECT: i32 = 7;
@@ -185,8 +185,8 @@ impl Packet {
                 head[2..4].copy_from_slice(&len.to_be_bytes());
                 head.extend(source.octets());
                 head.extend(destination.octets());
-                let sum = checksum(&head);
-                head[10..12].copy_from_slice(&sum.to_be_bytes());
+                let sum = checksum::of(&head);
+                head[10..12].copy_from_slice(&sum);
                 out.extend(head);
             }
             (IpAddr::V6(source), IpAddr::V6(destination)) => {
@@ -424,7 +424,11 @@ fn connections_begin_and_end_on_it_with_segments_that_fit_the_path() {
                 assert_eq!(verdict, REDIRECT, "{output}");
                 assert_eq!(out[at + 22..at + 24], wanted.to_be_bytes(), "{output}");
                 // The sum over header and checksum is unchanged.
-                assert_eq!(checksum(&out[at..]), checksum(&bytes[at..]), "{output}");
+                assert_eq!(
+                    checksum::of(&out[at..]),
+                    checksum::of(&bytes[at..]),
+                    "{output}"
+                );
                 assert_eq!(out[at + 24..], bytes[at + 24..]);
                 assert_eq!(out[at..at + 16], bytes[at..at + 16]);
             }

@@ -1,13 +1,20 @@
-//! The Internet checksum (RFC 1071), optimised because every byte passes it.
+//! The Internet checksum (RFC 1071), optimised because every byte of a tunnel passes it.
+//!
+//! All functions are `#[inline]`: the packet path is compiled for speed, and this crate for size.
 
 /// A one's complement sum in progress. It is kept in the host's byte order, which RFC 1071 §2(B)
 /// allows if the two bytes of the result are stored in the same order.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Sum(u64);
+pub struct Sum(u64);
 
 impl Sum {
     /// Adds `bytes`. Only the last piece of a sum may have an odd length.
-    pub(crate) fn add(mut self, bytes: &[u8]) -> Self {
+    #[inline]
+    #[expect(
+        clippy::should_implement_trait,
+        reason = "bytes are no summand for `+`"
+    )]
+    pub fn add(mut self, bytes: &[u8]) -> Self {
         // Two 32-bit lanes per word can't overflow 64 bits within a packet, and the compiler
         // vectorises them.
         let mut lanes = [0u64; 4];
@@ -34,26 +41,31 @@ impl Sum {
     }
 
     /// Adds a 16-bit number.
-    pub(crate) fn add_u16(mut self, number: u16) -> Self {
+    #[inline]
+    pub fn add_u16(mut self, number: u16) -> Self {
         self.0 += u64::from(number.to_be());
         self
     }
 
     /// Returns the sum itself, as stored in a checksum field that a device completes.
-    pub(crate) fn partial(self) -> [u8; 2] {
+    #[inline]
+    pub fn partial(self) -> [u8; 2] {
         self.fold().to_ne_bytes()
     }
 
     /// Returns the checksum: the complement of the sum.
-    pub(crate) fn finish(self) -> [u8; 2] {
+    #[inline]
+    pub fn finish(self) -> [u8; 2] {
         (!self.fold()).to_ne_bytes()
     }
 
     /// Whether this is the sum of data with a correct checksum.
-    pub(crate) fn is_valid(self) -> bool {
+    #[inline]
+    pub fn is_valid(self) -> bool {
         self.fold() == 0xffff
     }
 
+    #[inline]
     fn fold(self) -> u16 {
         let mut sum = self.0;
         while sum > 0xffff {
@@ -63,9 +75,16 @@ impl Sum {
     }
 }
 
+/// Returns the checksum of bytes whose checksum field is zero.
+#[inline]
+pub fn of(bytes: &[u8]) -> [u8; 2] {
+    Sum::default().add(bytes).finish()
+}
+
 /// Sums the pseudo-header of TCP and UDP (RFC 9293 §3.1, RFC 8200 §8.1). `addresses` are source and
 /// destination; `length` is the length of transport header and payload.
-pub(crate) fn pseudo_header(addresses: &[u8], protocol: u8, length: usize) -> Sum {
+#[inline]
+pub fn pseudo_header(addresses: &[u8], protocol: u8, length: usize) -> Sum {
     Sum::default()
         .add(addresses)
         .add_u16(u16::from(protocol))
@@ -74,12 +93,12 @@ pub(crate) fn pseudo_header(addresses: &[u8], protocol: u8, length: usize) -> Su
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
     use proptest::prelude::*;
 
     /// Computes RFC 1071 §4.1 word by word.
-    pub(crate) fn naive(bytes: &[u8]) -> u16 {
+    fn naive(bytes: &[u8]) -> u16 {
         let mut sum = 0u32;
         for pair in bytes.chunks(2) {
             let low = pair.get(1).copied().unwrap_or(0);
