@@ -1,7 +1,7 @@
-//! Reads text files in the encodings that editors, shells and mail programs of any system use.
+//! Reads text files: UTF-8, or UTF-16 with a byte-order mark, and with the line ends of any system.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, bail};
@@ -27,36 +27,19 @@ pub fn read_from(from: impl Read) -> anyhow::Result<String> {
     if bytes.len() as u64 > MAX {
         bail!("larger than {} KiB", MAX / 1024);
     }
-    Ok(decode(&bytes)?)
+    decode(&bytes)
 }
 
-/// Decodes UTF-8 or UTF-16, with or without a byte-order mark, and normalizes line ends.
-fn decode(bytes: &[u8]) -> io::Result<String> {
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [_, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0, _, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    };
+fn decode(bytes: &[u8]) -> anyhow::Result<String> {
+    // A byte-order mark overrides the encoding.
+    let (text, ..) = encoding_rs::UTF_8.decode(bytes);
     if text.contains('\0') {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "not a text file",
-        ));
+        bail!("contains null bytes; if it is text, save it as UTF-8");
     }
 
-    // Byte-order mark of UTF-8, and DOS's end-of-file character.
-    let text = text.trim_start_matches('\u{feff}').trim_end_matches('\x1a');
+    // DOS's end-of-file character.
+    let text = text.trim_end_matches('\x1a');
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> String {
-    let (pairs, _) = bytes.as_chunks();
-    let units = pairs.iter().map(|pair| unit(*pair));
-    char::decode_utf16(units)
-        .map(|letter| letter.unwrap_or(UNREADABLE))
-        .collect()
 }
 
 #[cfg(test)]
@@ -77,10 +60,8 @@ mod tests {
             dos.as_bytes().to_vec(),
             TEXT.replace('\n', "\r").into_bytes(),
             format!("\u{feff}{dos}\x1a").into_bytes(),
-            in_utf16(TEXT, u16::to_le_bytes),
             in_utf16(&format!("\u{feff}{dos}"), u16::to_le_bytes),
             in_utf16(&format!("\u{feff}{TEXT}"), u16::to_be_bytes),
-            in_utf16(TEXT, u16::to_be_bytes),
         ] {
             assert_eq!(decode(&saved).unwrap(), TEXT, "{saved:?}");
         }
@@ -91,7 +72,9 @@ mod tests {
     #[test]
     fn binary_and_oversized_files_are_rejected() {
         assert!(decode(b"\x7fELF\x02\x01\x01\0\0").is_err());
-        let endless = read_from(io::repeat(b'a')).unwrap_err().to_string();
+        let unmarked = decode(&in_utf16(TEXT, u16::to_le_bytes)).unwrap_err();
+        assert!(unmarked.to_string().contains("save it as UTF-8"));
+        let endless = read_from(std::io::repeat(b'a')).unwrap_err().to_string();
         assert!(endless.contains("256 KiB"), "{endless}");
         let missing = read(Path::new("/nonexistent/x")).unwrap_err();
         assert!(format!("{missing:#}").contains("/nonexistent/x"));
