@@ -26,7 +26,6 @@ pub enum DocumentError {
 pub struct Entry {
     pub key: String,
     pub line: usize,
-    pub last_line: usize,
     pub content: Content,
 }
 
@@ -100,7 +99,6 @@ fn entries(text: &str, table: &DeTable<'_>) -> Result<Vec<Entry>, DocumentError>
         all.push(Entry {
             key: key.get_ref().to_string(),
             line: line_number(text, key.span().start),
-            last_line: line_number(text, value.span().end),
             content,
         });
     }

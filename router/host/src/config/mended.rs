@@ -24,7 +24,8 @@ fn line(line: &str) -> String {
     let line: String = letters
         .filter(|c| !matches!(c, '\u{200b}' | '\u{feff}'))
         .collect();
-    quoted(&line).unwrap_or(line)
+    let (code, comment) = line.split_at(line.find(" #").unwrap_or(line.len()));
+    quoted(code).map_or_else(|| line.clone(), |code| code + comment)
 }
 
 /// Returns `None` if the line is not a key with a value, or is already valid.
@@ -32,8 +33,7 @@ fn quoted(line: &str) -> Option<String> {
     let end =
         line.find(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, ' ' | '-' | '_' | '.'))?;
     let (key, rest) = line.split_at(end);
-    let value = rest.strip_prefix(['=', ':'])?;
-    let value = value.split(" #").next().unwrap_or_default().trim();
+    let value = rest.strip_prefix(['=', ':'])?.trim();
     let key = key.trim();
     if key.is_empty() || key.contains(' ') || value.is_empty() {
         return None;
@@ -67,7 +67,7 @@ mod tests {
     fn only_obvious_mistakes_are_repaired() {
         for (typed, meant) in [
             ("name = db-1", "name = \"db-1\""),
-            ("name = db-1   # the first", "name = \"db-1\""),
+            ("name = db-1   # the first", "name = \"db-1\" # the first"),
             ("port: 7000", "port = 7000"),
             ("port = 7000 # ours", "port = 7000 # ours"),
             ("name =\u{a0}\u{201c}db-1\u{201d}", "name = \"db-1\""),
