@@ -22,7 +22,7 @@ use weft_host::system::starting;
 use weft_model::ErrorKind;
 use weft_model::control::{ErrorBody, SOCKET, Status};
 
-pub use route::{Delete, Empty, Get, Post, Put, Route};
+pub use route::{Delete, Empty, Get, HttpMethod, Post, Put, Route};
 
 /// Limit for the size of an answer, in bytes: a hundred thousand connections need half of it,
 /// 10,000 services a tenth.
@@ -137,7 +137,7 @@ impl Client {
     }
 
     /// POST whose answer is a file.
-    pub fn download(&self, route: &Post<(), Bytes>) -> Result<Bytes, ClientError> {
+    pub fn download(&self, route: &Post<Empty, Bytes>) -> Result<Bytes, ClientError> {
         self.exchange(WRITE_TIMEOUT, Method::POST, &route.path, Bytes::new())
     }
 

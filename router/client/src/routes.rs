@@ -1,9 +1,9 @@
-//! The routes of the control API that weft's own commands use.
+//! The routes of the control API. The daemon serves them from this table, and commands call them.
 
 use std::net::IpAddr;
 
+use hyper::Method;
 use hyper::body::Bytes;
-use serde::de::IgnoredAny;
 use weft_host::config::Options;
 use weft_host::config::settings::Setting;
 use weft_host::services::objects::{Change, Objects, Refusal};
@@ -38,128 +38,154 @@ use weft_model::tap::{Tap, TapRequest};
 
 use crate::route::{Delete, Empty, Get, Post, Put, Route};
 
-// This host
-pub const STATUS: Get<Status> = Route::at("/v1/status");
-pub const CLUSTER_STATUS: Get<Vec<HostStatus>> = Route::at("/v1/status/cluster");
-pub const READY: Get<Readiness> = Route::at("/v1/ready");
-pub const LOCALLY_READY: Get<Readiness> = Route::at("/v1/ready?local");
-pub const CONFIG: Get<Vec<Setting>> = Route::at("/v1/config");
-pub const GIVEN_OPTIONS: Get<Options> = Route::at("/v1/asked");
-pub const FIREWALL: Get<Vec<Warning>> = Route::at("/v1/firewall");
-pub const BACKUP: Post<(), Bytes> = Route::at("/v1/backup");
-pub const DOWN: Post<Empty, IgnoredAny> = Route::at("/v1/down");
+macro_rules! routes {
+    ($($name:ident: $type:ty = $path:literal;)*) => {
+        $(pub const $name: $type = Route::at($path);)*
 
-// Members
-pub const NODES: Get<Vec<NodeRow>> = Route::at("/v1/nodes");
-pub const PEERS: Get<Vec<PeerRow>> = Route::at("/v1/peers");
-pub const MEASURED_PEERS: Get<Vec<PeerRow>> = Route::at("/v1/peers/measured");
-pub const TOKEN: Post<TokenRequest, TokenReply> = Route::at("/v1/token");
-pub const CALL: Post<CallRequest, IgnoredAny> = Route::at("/v1/token/call");
-pub const FIND_NODES: Post<FindRequest, IgnoredAny> = Route::at("/v1/nodes/find");
-pub const REMOVE_NODE: Post<RemoveRequest, Removed> = Route::at("/v1/nodes/remove");
-pub const REKEY: Post<(), Rekeying> = Route::at("/v1/nodes/rekey");
-pub const REKEYING: Get<Rekeying> = Route::at("/v1/nodes/rekey");
-pub const LEAVE: Post<Empty, IgnoredAny> = Route::at("/v1/leave");
+        /// Returns the method and the path of each route.
+        pub fn all() -> Vec<(Method, &'static str)> {
+            vec![$(($name.method(), $path)),*]
+        }
+    };
+}
 
-// Endpoints
-pub const ENDPOINTS: Get<Vec<EndpointRow>> = Route::at("/v1/endpoints");
-pub const ATTACH: Post<AttachRequest, Attached> = Route::at("/v1/attach");
-pub const ATTACH_EXTERNAL: Post<ExternalRequest, ExternalAttached> = Route::at("/v1/external");
-pub const REVOKE: Post<RevokeRequest, Revoked> = Route::at("/v1/external/revoke");
-pub const DETACH: Post<DetachRequest, Detached> = Route::at("/v1/detach");
-pub const CHECK: Post<CheckRequest, Attached> = Route::at("/v1/check");
-pub const DRAIN: Post<DrainRequest, Drained> = Route::at("/v1/drain");
+routes! {
+    // This host
+    STATUS: Get<Status> = "/v1/status";
+    CLUSTER_STATUS: Get<Vec<HostStatus>> = "/v1/status/cluster";
+    READY: Get<Readiness> = "/v1/ready";
+    CONFIG: Get<Vec<Setting>> = "/v1/config";
+    GIVEN_OPTIONS: Get<Options> = "/v1/asked";
+    FIREWALL: Get<Vec<Warning>> = "/v1/firewall";
+    BACKUP: Post<Empty, Bytes> = "/v1/backup";
+    DOWN: Post<Empty, Empty> = "/v1/down";
+    HANDOVER: Post<Empty, Empty> = "/v1/handover";
 
-// Services, networks, names and ports
-pub const SERVICES: Get<Vec<ServiceRow>> = Route::at("/v1/services");
-pub const CREATE_SERVICE: Post<ServiceSpec, ServiceRow> = Route::at("/v1/services");
-pub const BACKENDS: Get<ConnectionReport> = Route::at("/v1/backends");
-pub const NETWORKS: Get<Vec<NetworkRow>> = Route::at("/v1/networks");
-pub const CREATE_NETWORK: Post<NetworkSpec, NetworkRow> = Route::at("/v1/networks");
-pub const MULTICAST: Get<MulticastView> = Route::at("/v1/multicast");
-pub const SET_MULTICAST: Post<MulticastSpec, MulticastSpec> = Route::at("/v1/multicast");
-pub const NAMES: Get<Vec<NameRow>> = Route::at("/v1/names");
-pub const ADD_NAME: Post<NameSpec, NameRow> = Route::at("/v1/names");
-pub const SHARED_NAMES: Get<Vec<Warning>> = Route::at("/v1/shared-names");
-pub const PORTS: Get<PortList> = Route::at("/v1/ports");
-pub const LOCAL_PORTS: Get<PortList> = Route::at("/v1/ports/local");
-pub const EXPOSURE: Post<ExposureRequest, Vec<Exposure>> = Route::at("/v1/ports/exposure");
-pub const RELEASE_PORT: Post<ReleaseRequest, Vec<PortReservation>> = Route::at("/v1/ports/release");
-pub const OBJECTS: Get<Objects> = Route::at("/v1/objects");
-pub const CHECK_CHANGES: Post<Vec<Change>, Option<Refusal>> = Route::at("/v1/objects/check");
+    // Members
+    NODES: Get<Vec<NodeRow>> = "/v1/nodes";
+    PEERS: Get<Vec<PeerRow>> = "/v1/peers";
+    MEASURED_PEERS: Get<Vec<PeerRow>> = "/v1/peers/measured";
+    TOKEN: Post<TokenRequest, TokenReply> = "/v1/token";
+    CALL: Post<CallRequest, Empty> = "/v1/token/call";
+    FIND_NODES: Post<FindRequest, Empty> = "/v1/nodes/find";
+    REMOVE_NODE: Post<RemoveRequest, Removed> = "/v1/nodes/remove";
+    REKEY: Post<Empty, Rekeying> = "/v1/nodes/rekey";
+    REKEYING: Get<Rekeying> = "/v1/nodes/rekey";
+    LEAVE: Post<Empty, Empty> = "/v1/leave";
 
-// Policy
-pub const POLICY: Get<PolicyView> = Route::at("/v1/policy");
-pub const SUGGESTIONS: Get<Suggestions> = Route::at("/v1/policy/suggestions");
-pub const CHANGE_POLICY: Post<PolicyChanges, Vec<RuleRow>> = Route::at("/v1/policy/changes");
-pub const SET_POLICY_MODE: Post<ModeSpec, ModeSpec> = Route::at("/v1/policy/mode");
-pub const EXPLAIN: Post<Rule, Explanation> = Route::at("/v1/policy/explain");
+    // Endpoints
+    ENDPOINTS: Get<Vec<EndpointRow>> = "/v1/endpoints";
+    ATTACH: Post<AttachRequest, Attached> = "/v1/attach";
+    ATTACH_EXTERNAL: Post<ExternalRequest, ExternalAttached> = "/v1/external";
+    REVOKE: Post<RevokeRequest, Revoked> = "/v1/external/revoke";
+    DETACH: Post<DetachRequest, Detached> = "/v1/detach";
+    CHECK: Post<CheckRequest, Attached> = "/v1/check";
+    DRAIN: Post<DrainRequest, Drained> = "/v1/drain";
 
-// Diagnosis
-pub const WHY: Post<WhyRequest, Why> = Route::at("/v1/why");
-pub const FLOWS: Get<Vec<FlowRow>> = Route::at("/v1/flows");
-pub const MAP: Get<Map> = Route::at("/v1/map");
-pub const TOP: Post<TopRequest, Vec<Line>> = Route::at("/v1/top");
-pub const TAP: Post<TapRequest, Tap> = Route::at("/v1/tap");
-pub const PATHS: Get<Mesh> = Route::at("/v1/paths");
-pub const PLACEMENT: Post<PlacementRequest, Placement> = Route::at("/v1/placement");
-pub const STORED_EVENTS: Get<Events> = Route::at("/v1/events");
-pub const EVENTS: Post<EventsRequest, Events> = Route::at("/v1/events");
-pub const BENCH: Post<BenchRequest, Bench> = Route::at("/v1/bench");
-pub const BENCH_PROGRESS: Get<Progress> = Route::at("/v1/bench");
-pub const END_BENCH: Delete = Route::at("/v1/bench");
+    // Services, networks, names and ports
+    SERVICES: Get<Vec<ServiceRow>> = "/v1/services";
+    CREATE_SERVICE: Post<ServiceSpec, ServiceRow> = "/v1/services";
+    UPDATE_SERVICE: Put<ServiceSpec, ServiceRow> = "/v1/services/{name}";
+    REMOVE_SERVICE: Delete = "/v1/services/{name}";
+    BACKENDS: Get<ConnectionReport> = "/v1/backends";
+    NETWORKS: Get<Vec<NetworkRow>> = "/v1/networks";
+    CREATE_NETWORK: Post<NetworkSpec, NetworkRow> = "/v1/networks";
+    REMOVE_NETWORK: Delete = "/v1/networks/{name}";
+    MULTICAST: Get<MulticastView> = "/v1/multicast";
+    SET_MULTICAST: Post<MulticastSpec, MulticastSpec> = "/v1/multicast";
+    NAMES: Get<Vec<NameRow>> = "/v1/names";
+    ADD_NAME: Post<NameSpec, NameRow> = "/v1/names";
+    REMOVE_NAME: Delete = "/v1/names/{name}";
+    SHARED_NAMES: Get<Vec<Warning>> = "/v1/shared-names";
+    PORTS: Get<PortList> = "/v1/ports";
+    LOCAL_PORTS: Get<PortList> = "/v1/ports/local";
+    EXPOSURE: Post<ExposureRequest, Vec<Exposure>> = "/v1/ports/exposure";
+    RELEASE_PORT: Post<ReleaseRequest, Vec<PortReservation>> = "/v1/ports/release";
+    OBJECTS: Get<Objects> = "/v1/objects";
+    CHECK_CHANGES: Post<Vec<Change>, Option<Refusal>> = "/v1/objects/check";
 
-// Compose
-pub const COMPOSE_ENGINE: Get<EngineState> = Route::at("/v1/compose/engine");
-pub const COMPOSE_PROJECTS: Get<Vec<String>> = Route::at("/v1/compose/projects");
-pub const COMPOSE_DRAIN: Post<EndingRequest, Drained> = Route::at("/v1/compose/drain");
-pub const COMPOSE_PLAN: Post<PlanRequest, IgnoredAny> = Route::at("/v1/compose/plan");
-pub const COMPOSE_CLAIM: Post<ClaimRequest, Claimed> = Route::at("/v1/compose/claim");
-pub const COMPOSE_VACATE: Post<VacateRequest, Vec<String>> = Route::at("/v1/compose/vacate");
-pub const COMPOSE_HOLD: Post<HoldRequest, Moved> = Route::at("/v1/compose/hold");
-pub const COMPOSE_RELEASE: Post<LeaveRequest, Left> = Route::at("/v1/compose/release");
+    // Policy
+    POLICY: Get<PolicyView> = "/v1/policy";
+    ADD_RULE: Post<Rule, Option<RuleRow>> = "/v1/policy";
+    REMOVE_RULE: Post<Rule, Empty> = "/v1/policy/remove";
+    SUGGESTIONS: Get<Suggestions> = "/v1/policy/suggestions";
+    CHANGE_POLICY: Post<PolicyChanges, Vec<RuleRow>> = "/v1/policy/changes";
+    SET_POLICY_MODE: Post<ModeSpec, ModeSpec> = "/v1/policy/mode";
+    EXPLAIN: Post<Rule, Explanation> = "/v1/policy/explain";
+
+    // Diagnosis
+    WHY: Post<WhyRequest, Why> = "/v1/why";
+    FLOWS: Get<Vec<FlowRow>> = "/v1/flows";
+    MAP: Get<Map> = "/v1/map";
+    TOP: Post<TopRequest, Vec<Line>> = "/v1/top";
+    TAP: Post<TapRequest, Tap> = "/v1/tap";
+    PATHS: Get<Mesh> = "/v1/paths";
+    USUAL_PLACEMENT: Get<Placement> = "/v1/placement";
+    PLACEMENT: Post<PlacementRequest, Placement> = "/v1/placement";
+    STORED_EVENTS: Get<Events> = "/v1/events";
+    EVENTS: Post<EventsRequest, Events> = "/v1/events";
+    BENCH: Post<BenchRequest, Bench> = "/v1/bench";
+    BENCH_PROGRESS: Get<Progress> = "/v1/bench";
+    END_BENCH: Delete = "/v1/bench";
+
+    // Compose
+    COMPOSE_ENGINE: Get<EngineState> = "/v1/compose/engine";
+    COMPOSE_PROJECTS: Get<Vec<String>> = "/v1/compose/projects";
+    COMPOSE_PROJECT: Get<ProjectState> = "/v1/compose/projects/{name}";
+    COMPOSE_REPLICAS: Get<Vec<Replica>> = "/v1/compose/projects/{name}/replicas";
+    COMPOSE_VIPS: Get<ProjectVips> = "/v1/compose/projects/{name}/vips";
+    COMPOSE_DRAIN: Post<EndingRequest, Drained> = "/v1/compose/drain";
+    COMPOSE_PLAN: Post<PlanRequest, Empty> = "/v1/compose/plan";
+    COMPOSE_CLAIM: Post<ClaimRequest, Claimed> = "/v1/compose/claim";
+    COMPOSE_VACATE: Post<VacateRequest, Vec<String>> = "/v1/compose/vacate";
+    COMPOSE_HOLD: Post<HoldRequest, Moved> = "/v1/compose/hold";
+    COMPOSE_RELEASE: Post<LeaveRequest, Left> = "/v1/compose/release";
+}
+
+pub fn locally_ready() -> Get<Readiness> {
+    READY.with_query("local")
+}
 
 pub fn services_called(name: &Label) -> Get<Vec<ServiceRow>> {
-    Route::built(format!("/v1/services?name={name}"))
+    SERVICES.with_query(&format!("name={name}"))
 }
 
 pub fn backends_of(name: &Label) -> Get<ConnectionReport> {
-    Route::built(format!("/v1/backends?name={name}"))
+    BACKENDS.with_query(&format!("name={name}"))
 }
 
 pub fn update_service(name: &Label) -> Put<ServiceSpec, ServiceRow> {
-    Route::built(format!("/v1/services/{name}"))
+    UPDATE_SERVICE.named(name)
 }
 
 pub fn remove_service(name: &Label) -> Delete {
-    Route::built(format!("/v1/services/{name}"))
+    REMOVE_SERVICE.named(name)
 }
 
 pub fn remove_network(name: &Label) -> Delete {
-    Route::built(format!("/v1/networks/{name}"))
+    REMOVE_NETWORK.named(name)
 }
 
 pub fn remove_name(name: &BoundName) -> Delete {
-    Route::built(format!("/v1/names/{name}"))
+    REMOVE_NAME.named(name)
 }
 
 pub fn remove_address(name: &BoundName, ip: IpAddr) -> Delete {
-    Route::built(format!("/v1/names/{name}?ip={ip}"))
+    remove_name(name).with_query(&format!("ip={ip}"))
 }
 
 pub fn project(name: &str) -> Get<ProjectState> {
-    of_project(name, "")
+    COMPOSE_PROJECT.named(escaped(name))
 }
 
 pub fn project_replicas(name: &str) -> Get<Vec<Replica>> {
-    of_project(name, "/replicas")
+    COMPOSE_REPLICAS.named(escaped(name))
 }
 
 pub fn project_vips(name: &str) -> Get<ProjectVips> {
-    of_project(name, "/vips")
+    COMPOSE_VIPS.named(escaped(name))
 }
 
-fn of_project<A>(name: &str, suffix: &str) -> Get<A> {
-    let escaped: String = name.bytes().map(|byte| format!("%{byte:02x}")).collect();
-    Route::built(format!("/v1/compose/projects/{escaped}{suffix}"))
+fn escaped(name: &str) -> String {
+    name.bytes().map(|byte| format!("%{byte:02x}")).collect()
 }

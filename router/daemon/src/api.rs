@@ -7,7 +7,7 @@ mod readiness;
 mod routes;
 mod socket;
 mod status;
+mod table;
 
-pub(crate) use routes::listen;
-pub(crate) use socket::ControlSocket;
+pub(crate) use socket::{ControlSocket, listen};
 pub(crate) use status::starting;

@@ -204,7 +204,7 @@ impl Predecessor {
         let stream = UnixStream::connect(run_dir.join(SOCKET))
             .await
             .context("the running daemon does not answer")?;
-        let request = Request::post("/v1/handover")
+        let request = Request::post(weft_client::routes::HANDOVER.path())
             .header(HOST, "weft")
             .header(CONNECTION, "upgrade")
             .header(UPGRADE, PROTOCOL)

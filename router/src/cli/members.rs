@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use anyhow::Context;
-use weft_client::{Client, ClientError, routes};
+use weft_client::{Client, Empty, routes};
 use weft_host::config::via;
 use weft_model::command;
 use weft_model::control::{CallRequest, Status, TokenReply, TokenRequest};
@@ -151,7 +151,7 @@ fn confirm_removal(args: &NodeRmArgs, client: &Client) -> anyhow::Result<()> {
 pub(super) fn rekey(args: &NodeRekeyArgs, client: &Client) -> anyhow::Result<()> {
     let rekeying: Rekeying = match args.status {
         true => client.get(&routes::REKEYING)?,
-        false => client.post(&routes::REKEY, &())?,
+        false => client.post(&routes::REKEY, &Empty {})?,
     };
 
     show::data(args.json.json, &rekeying, |rekeying| {

@@ -30,7 +30,7 @@ pub(crate) struct ReadyArgs {
 
 pub(super) fn ready(args: &ReadyArgs, client: &Client) -> ExitCode {
     let route = if args.local {
-        routes::LOCALLY_READY
+        routes::locally_ready()
     } else {
         routes::READY
     };

@@ -1,11 +1,13 @@
 //! Serves the control socket, and creates it again if another program deletes the run directory.
 
+use std::fs;
 use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixListener;
-use std::path::PathBuf;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use parking_lot::Mutex;
 use tracing::{debug, warn};
 use weft_host::system::deleted::deleted;
@@ -14,6 +16,33 @@ use weft_model::control::SOCKET;
 use super::routes;
 use crate::Daemon;
 use crate::background::prepare_run_dir;
+
+/// Creates the socket, replacing that of a dead daemon, or takes over the listener of a previous
+/// daemon (`given`).
+pub(crate) fn listen(path: &Path, given: Option<OwnedFd>) -> Result<UnixListener> {
+    if let Some(given) = given {
+        // Clients see the process that called listen(2) last as their peer, and name it if it does
+        // not answer.
+        let _ = nix::sys::socket::listen(&given, nix::sys::socket::Backlog::MAXCONN);
+        return Ok(given.into());
+    }
+
+    if path.exists() {
+        if UnixStream::connect(path).is_ok() {
+            bail!(
+                "another weft daemon uses {}; see: weft status",
+                path.display()
+            );
+        }
+        fs::remove_file(path).with_context(|| format!("can't replace {}", path.display()))?;
+    }
+
+    let listener =
+        UnixListener::bind(path).with_context(|| format!("can't listen on {}", path.display()))?;
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}
 
 pub(crate) struct ControlSocket {
     run_dir: PathBuf,
@@ -59,7 +88,7 @@ impl ControlSocket {
         let listener = listener.as_mut().context("the daemon is stopping")?;
 
         prepare_run_dir(&self.run_dir)?;
-        *listener = routes::listen(&self.run_dir.join(SOCKET), None)?;
+        *listener = listen(&self.run_dir.join(SOCKET), None)?;
         Ok(tokio::net::UnixListener::from_std(listener.try_clone()?)?)
     }
 

@@ -10,8 +10,6 @@ use clap::{Command, CommandFactory};
 use crate::cli::Cli;
 use crate::cli::help::GROUPS;
 
-/// Source file of the control API's router.
-const ROUTES: &str = "router/daemon/src/api/routes.rs";
 const REFERENCE: &str = "docs/reference.md";
 /// Flags that the reference describes once for all commands.
 const COMMON_FLAGS: [&str; 4] = ["--config", "--run-dir", "--json", "--help"];
@@ -275,22 +273,10 @@ fn reference_groups_commands_like_the_help() {
 
 #[test]
 fn reference_lists_exactly_the_routes() {
-    let mut routes = BTreeSet::new();
-    for call in read(ROUTES).split(".route(").skip(1) {
-        let mut depth = 1;
-        let end = call.find(|c| {
-            depth += i32::from(c == '(') - i32::from(c == ')');
-            depth == 0
-        });
-        let parts = Vec::from_iter(call[..end.unwrap()].split('"'));
-        let path = parts[1].replace("{name}", "NAME");
-        let words = parts[2].split_inclusive(|c: char| !c.is_alphanumeric() && c != '_');
-        // A layer follows the methods.
-        let calls = words.filter_map(|word| word.strip_suffix('('));
-        let methods = calls.take_while(|call| *call != "layer");
-        routes.extend(methods.map(|method| format!("{} {path}", method.to_uppercase())));
-    }
-    assert!(routes.contains("GET /v1/status"), "no routes in {ROUTES}");
+    let routes = weft_client::routes::all().into_iter();
+    let routes =
+        routes.map(|(method, path)| format!("{method} {}", path.replace("{name}", "NAME")));
+    let routes = routes.collect();
     let rows = reference_rows();
     let spans = rows.iter().flat_map(|row| code_spans(&row.cells[0]));
     let documented = spans.filter(|span| span.contains(" /v1/"));
