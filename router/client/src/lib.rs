@@ -83,23 +83,6 @@ impl ClientError {
         matches!(self, Self::Remote(error) if error.kind == ErrorKind::NotFound)
     }
 
-    /// Whether the daemon doesn't know a field of the request, because it is older than this
-    /// program. Released daemons say so only in the text.
-    pub fn is_unknown_field(&self) -> bool {
-        matches!(self, Self::Remote(body)
-            if body.kind == ErrorKind::Invalid && body.error.contains("unknown field"))
-    }
-
-    /// Says what to do if the request has failed because the daemon is older than this program.
-    pub fn or_too_old(self) -> anyhow::Error {
-        match self.is_unknown_path() || self.is_unknown_field() {
-            true => {
-                anyhow::anyhow!("the running daemon is too old for this; first run: weft restart")
-            }
-            false => self.into(),
-        }
-    }
-
     pub fn is_not_running(&self) -> bool {
         matches!(self, Self::NotRunning(_))
     }
@@ -125,7 +108,29 @@ impl Client {
 
     /// GET of a path that the daemon of an earlier release lacks.
     pub fn get_recent<T: DeserializeOwned>(&self, route: &Get<T>) -> anyhow::Result<T> {
-        self.get(route).map_err(ClientError::or_too_old)
+        match self.get(route) {
+            Err(error) if error.is_unknown_path() => {
+                anyhow::bail!("the running daemon is too old for this; first run: weft restart")
+            }
+            answer => Ok(answer?),
+        }
+    }
+
+    /// Adds the remedy to a refusal by a daemon of another version, which may not know the path or
+    /// a field of the request.
+    pub fn with_remedy(&self, error: ClientError) -> anyhow::Error {
+        let may_be_unknown = matches!(&error, ClientError::Remote(body)
+            if matches!(body.kind, ErrorKind::Invalid | ErrorKind::NotFound));
+        let status = may_be_unknown.then(|| self.get(&routes::STATUS).ok());
+        match status
+            .flatten()
+            .filter(|status| status.version != env!("CARGO_PKG_VERSION"))
+        {
+            Some(Status { version, .. }) => anyhow::anyhow!(
+                "{error}; the running daemon is weft {version}, so first run: weft restart"
+            ),
+            None => error.into(),
+        }
     }
 
     pub fn get_within<T: DeserializeOwned>(

@@ -213,7 +213,7 @@ fn is_for_another_cluster(
             );
             Ok(false)
         }
-        Err(error) => Err(error.or_too_old()),
+        Err(error) => Err(client.with_remedy(error)),
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) fn invite(args: &TokenArgs, client: &Client) -> anyhow::Result<()> {
         };
         client
             .post(&routes::CALL, &call)
-            .map_err(ClientError::or_too_old)?;
+            .map_err(|error| client.with_remedy(error))?;
     } else if let Some(note) = &reply.note {
         eprintln!("note: {note}");
     }

@@ -137,21 +137,10 @@ impl<'a> Claimant<'a> {
         };
         request.claims.retain(|name, _| self.is_created(name));
 
-        let post = |request: &ClaimRequest| {
-            self.client
-                .post_for(CLAIM_TIMEOUT, &routes::COMPOSE_CLAIM, request)
-        };
-        let claimed: Claimed = match post(&request) {
-            Err(error) if error.is_unknown_field() => {
-                eprintln!(
-                    "weft: note: this host's daemon is older than 0.7.0, so global services with \
-                     data get no clients here; to replace it: weft restart"
-                );
-                request.global.clear();
-                post(&request)?
-            }
-            answer => answer?,
-        };
+        let answer = self
+            .client
+            .post_for(CLAIM_TIMEOUT, &routes::COMPOSE_CLAIM, &request);
+        let claimed: Claimed = answer.map_err(|error| self.client.with_remedy(error))?;
         if let Some(why) = claimed.unconfirmed {
             eprintln!("weft: note: other hosts don't know of this start yet: {why}");
         }

@@ -83,11 +83,7 @@ pub(super) fn release(
              `up` there starts this host's services again, without their data"
         );
     }
-    let basic = LeaveRequest {
-        dependencies: BTreeMap::new(),
-        ..request.clone()
-    };
-    let left: Left = request_move(client, &routes::COMPOSE_RELEASE, &request, &basic)?;
+    let left: Left = request_move(client, &routes::COMPOSE_RELEASE, &request)?;
     vips::remove_with_last_host(client, project, &state);
 
     show::data(arguments.has(&["--json"]), &left, |left| {

@@ -303,13 +303,12 @@ impl<'a> Start<'a> {
     }
 
     fn hold(&self, project: HeldProject, moved: &Owners<'_>, services: &Request<'a>) -> Result<()> {
-        let basic = HoldRequest {
+        let mut request = HoldRequest {
             project,
             config_hashes: BTreeMap::new(),
             dependencies: BTreeMap::new(),
             move_all: self.args.move_all,
         };
-        let mut request = basic.clone();
         if !moved.is_empty() {
             let names: Vec<&str> = moved.keys().copied().collect();
             eprintln!(
@@ -320,7 +319,7 @@ impl<'a> Start<'a> {
             request.config_hashes = self.config_hashes(services)?;
         }
 
-        let answer: Moved = request_move(self.client, &routes::COMPOSE_HOLD, &request, &basic)?;
+        let answer: Moved = request_move(self.client, &routes::COMPOSE_HOLD, &request)?;
         for container in &answer.repaired {
             eprintln!("weft: restarted {container}, which had lost its network");
         }
@@ -524,19 +523,14 @@ impl<'a> Start<'a> {
     }
 }
 
-/// Asks the daemon for a move. `basic` is the request without the fields that 0.5.0 refuses.
+/// Asks the daemon for a move.
 pub(super) fn request_move<R: Serialize, T: DeserializeOwned>(
     client: &Client,
     route: &Post<R, T>,
     request: &R,
-    basic: &R,
 ) -> Result<T> {
-    match client.post_for(MOVE_TIMEOUT, route, request) {
-        Err(error) if error.is_unknown_field() => {
-            Ok(client.post_for(MOVE_TIMEOUT, route, basic)?)
-        }
-        answer => Ok(answer?),
-    }
+    let answer = client.post_for(MOVE_TIMEOUT, route, request);
+    answer.map_err(|error| client.with_remedy(error))
 }
 
 /// Returns the containers in the bridges that weft replaces.

@@ -131,14 +131,13 @@ fn container_from_the_time_of_a_downgrade_keeps_its_port() {
 
     own.install(Release::Fifth);
     own.weft(&["restart"]).ok();
-    // The new command moves the project in both directions with the old daemon.
-    own.install(Release::Current);
     project.run("weft compose release").ok();
     project.run("weft compose up -d --force-recreate").ok();
     lab.wait("the old daemon names the container", 20, || {
         own.weft(&["ps"]).ok().contains("shop-web-1")
     });
 
+    own.install(Release::Current);
     own.weft(&["restart"]).ok();
     lab.wait("the open port is reported", 20, || {
         own.weft(&["status"]).ok().contains("shop-web-1")
@@ -226,10 +225,10 @@ fn global_copies_and_spares_of_0_6_0_keep_their_roles_and_survive_going_back() {
     two.run("weft compose up -d; docker compose up -d").ok();
 
     hosts[1].install(Release::Current);
-    let out = two.run("weft compose up -d");
+    let error = two.run("weft compose up -d").fails_with(1);
     assert!(
-        out.is_ok() && out.stderr.contains("older than 0.7.0"),
-        "{out}"
+        error.contains("0.6.0, so first run: weft restart"),
+        "{error}"
     );
     change(0, Release::Current);
     change(1, Release::Current);
