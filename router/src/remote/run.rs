@@ -2,13 +2,13 @@
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
-use std::fs::File;
-use std::io::{self, BufReader, IsTerminal, Read};
-use std::os::fd::AsFd;
+use std::io::{self, BufRead, BufReader, IsTerminal, Read};
 use std::process::{ExitCode, Output, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::Errno;
 use serde::Serialize;
 use serde_json::Value;
 use weft_model::command;
@@ -229,12 +229,10 @@ fn run_on(
         if request.collects() {
             output.read_to_end(&mut stdout)?;
         } else {
-            // `Stdout` would hold back a line without its end, such as a prompt.
-            let mut own = File::from(io::stdout().as_fd().try_clone_to_owned()?);
-            match io::copy(&mut output, &mut own) {
+            match pass_on(&mut output) {
                 // Closing ssh's output passes this on to the command.
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
-                copied => drop(copied.context("can't write the output")?),
+                passed => passed.context("can't write the output")?,
             }
         }
     }
@@ -243,6 +241,24 @@ fn run_on(
         stdout,
         stderr: Vec::new(),
     })
+}
+
+/// Copies to standard output without delay. ssh makes its standard error non-blocking, and after
+/// `2>&1` that is the same open file.
+fn pass_on(from: &mut impl BufRead) -> io::Result<()> {
+    let stdout = io::stdout();
+    loop {
+        let bytes = from.fill_buf()?;
+        if bytes.is_empty() {
+            return Ok(());
+        }
+        match rustix::io::write(&stdout, bytes) {
+            Ok(count) => from.consume(count),
+            Err(Errno::AGAIN) => _ = poll(&mut [PollFd::new(&stdout, PollFlags::OUT)], None),
+            Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
 }
 
 /// Returns the input of one host, or `None` if ssh reads standard input itself.

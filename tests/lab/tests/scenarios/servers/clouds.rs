@@ -151,6 +151,19 @@ fn two_clouds_with_one_image_and_one_private_address() {
             .weft(&["--on", "h1", "status", "--json"])
             .json();
         assert_eq!(alone["nodes_alive"], 2);
+
+        // Both outputs share one pipe, which fills up.
+        let weft = Host::binary("weft");
+        let piped = |command| {
+            let line = format!("{weft} --on h1 {command} 2>&1 | (sleep 0.5; wc -c)");
+            world.laptop.0.run(&["bash", "-o", "pipefail", "-c", &line])
+        };
+        assert_eq!(piped("exec -- head -c 1000000 /dev/zero").ok(), "1000000");
+        let mistake = piped("status --nonsense");
+        assert!(
+            !mistake.is_ok() && mistake.stdout.trim() != "0",
+            "{mistake}"
+        );
     });
 }
 
