@@ -229,13 +229,8 @@ impl Admissions {
     }
 
     /// Signs the admission of a node, or refuses the node if the roster can't take it.
-    pub(super) fn admit(
-        &mut self,
-        request: &JoinRequest,
-        replica: &mut Replica,
-        peers: &Peers,
-    ) -> Option<Issued> {
-        let name = admitted_name(&request.name, replica, peers);
+    pub(super) fn admit(&mut self, request: &JoinRequest, replica: &mut Replica) -> Option<Issued> {
+        let name = admitted_name(&request.name, replica);
         // The issuer signed the token's rights itself, so they prove nothing.
         let rights = replica
             .rights()

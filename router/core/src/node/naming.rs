@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use super::entry::meta::Meta;
 use super::io::{Named, NodeConfig};
-use super::peers::Peers;
 use super::replica::Replica;
 use crate::catalog::Catalog;
 use crate::store::{Batch, Stored, Table};
@@ -17,28 +16,19 @@ const FOLLOWED: &[u8] = b"machine-name";
 /// Length of the longest name (RFC 1035 §2.3.4).
 const MAX_LABEL: usize = 63;
 
-/// Returns the name under which a member admits a node. A member that is down does not hold its
-/// name, because the new node may be the same machine after a new installation.
-pub(super) fn admitted_name(wanted: &NodeName, replica: &Replica, peers: &Peers) -> NodeName {
-    let mut names = BTreeSet::new();
-    let mut is_taken = false;
-    for member in replica.roster().members() {
+/// Returns the name under which a member admits a node. Members that are down keep their names,
+/// because they may return.
+pub(super) fn admitted_name(wanted: &NodeName, replica: &Replica) -> NodeName {
+    let names = replica.roster().members().map(|member| {
         let record = replica.catalog.node(&member.id);
-        let name = record.map_or(&member.name, |info| &info.name);
-        names.insert(name);
-        // A node without a record counts as down while it joins.
-        let is_gone = match record {
-            Some(_) => peers.is_down(&member.id),
-            None => peers.is_absent(&member.id),
-        };
-        is_taken |= name == wanted && !is_gone;
-    }
-    if !is_taken {
-        return wanted.clone();
-    }
+        record.map_or(&member.name, |info| &info.name)
+    });
+    let names: BTreeSet<&NodeName> = names.collect();
 
-    let mut free = (2..).filter_map(|number| numbered(wanted.as_str(), number));
-    free.find(|name| !names.contains(name))
+    let with_numbers = (2..u16::MAX).filter_map(|number| numbered(wanted.as_str(), number));
+    let mut candidates = std::iter::once(wanted.clone()).chain(with_numbers);
+    candidates
+        .find(|name| !names.contains(name))
         .unwrap_or_else(|| wanted.clone())
 }
 

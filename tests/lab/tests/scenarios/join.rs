@@ -296,6 +296,13 @@ fn machines_with_one_hostname_get_different_names() {
 
     h3.weft(&["down"]).ok();
     assert_eq!(up(h3, "store", ""), "store", "it follows the hostname");
+
+    // A host that is down may return.
+    lab.wait("h1 knows the name", 20, || !h1.peer("store").is_null());
+    h3.weft(&["down"]).ok();
+    lab.wait("h1 knows that it is down", 20, || h1.alive() == 2);
+    h2.weft(&["reset"]).ok();
+    assert_eq!(up(h2, "store", &join), "store-2");
     for host in &hosts {
         host.weft(&["down"]).ok();
     }

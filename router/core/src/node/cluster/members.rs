@@ -182,10 +182,7 @@ impl Cluster {
         if request.token.issuer != self.replica.id() {
             self.publish_note(now, Note::invited(&request.id, &request.token.issuer), out);
         }
-        let Some(issued) = self
-            .admissions
-            .admit(request, &mut self.replica, &self.peers)
-        else {
+        let Some(issued) = self.admissions.admit(request, &mut self.replica) else {
             return;
         };
 
