@@ -493,7 +493,10 @@ pub(crate) fn nodes(rows: &[NodeRow]) -> String {
                     row.lacks.join(", ")
                 ),
             },
-            list(&row.host_addrs),
+            match row.nat_addrs.is_empty() {
+                true => list(&row.host_addrs),
+                false => format!("{} (NAT {})", list(&row.host_addrs), list(&row.nat_addrs)),
+            },
             list(&row.prefixes),
         ]
     });

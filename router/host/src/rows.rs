@@ -113,6 +113,7 @@ pub fn nodes(view: &View) -> Vec<NodeRow> {
             me: member.id == view.me,
             prefixes: member.prefixes.clone(),
             host_addrs: member.host_addrs.clone(),
+            nat_addrs: view.nat_addresses(member),
             draining: view.draining.contains(&member.id),
             admitted_by: admitted.and_then(|a| a.by).map(|by| node_name(view, &by)),
             lacks: admitted.map(missing_rights).unwrap_or_default(),

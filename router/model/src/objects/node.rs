@@ -147,6 +147,9 @@ pub struct NodeRow {
     pub prefixes: Vec<Ipv4Net>,
     /// Addresses of the host.
     pub host_addrs: Vec<IpAddr>,
+    /// Public addresses that lead to the host through a NAT.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nat_addrs: Vec<IpAddr>,
     /// The node is being drained: its containers get no new connections (`weft node drain`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,

@@ -67,6 +67,11 @@ fn public_address_is_given_once_and_then_kept() {
         let listed = h3.weft(&["port", "ls"]).ok();
         listed.contains("h1 (NAT), h2 (NAT), h3 (NAT)")
     });
+    let listed = h3.weft(&["node", "ls"]).ok();
+    assert!(
+        listed.contains(&format!("172.20.0.11 (NAT {public})")),
+        "{listed}"
+    );
     for host in &hosts {
         lab.wait("doctor finds nothing", 20, || {
             host.weft(&["doctor"]).is_ok()
