@@ -198,7 +198,14 @@ fn is_for_another_cluster(
     };
     let found = client.post(&routes::FIND_NODES, &request);
     match found {
-        Ok(_) => Ok(is_other),
+        Ok(_) => {
+            if !is_other && status.nodes_alive < status.nodes {
+                eprintln!(
+                    "looking for the other members at the invitation's addresses; see: weft peers"
+                );
+            }
+            Ok(is_other)
+        }
         Err(ClientError::Remote(error)) if is_other => {
             let why = match error.kind {
                 ErrorKind::NotFound => "is run here by an older daemon (first run: weft restart)",

@@ -80,11 +80,12 @@ pub(super) fn join_failure(
     }
     text += ", in the firewall and in the provider's security group. ";
 
-    let known = members
-        .iter()
-        .flat_map(|member| member.login.iter().copied());
-    if !addresses::has_public_ipv4(known.chain(called.iter().map(SocketAddr::ip))) {
-        text += "If the hosts are in different networks, add the public address of one: --via ADDRESS. ";
+    if !addresses::has_public_ipv4(
+        members
+            .iter()
+            .flat_map(|member| member.login.iter().copied()),
+    ) {
+        text += "If the hosts are in different networks, add the public address of a member: --via ADDRESS. ";
     }
     text + unanswered::WITHOUT_UDP
 }

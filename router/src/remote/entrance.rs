@@ -7,7 +7,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use weft_core::token::Token;
 use weft_daemon::unanswered;
 use weft_host::config::DEFAULT_PORT;
@@ -173,6 +173,15 @@ impl Entrance<'_> {
             !self.invitations.is_for_another_cluster(&status),
             "is in another cluster; first run there: weft reset"
         );
+        if let Some(same) = members
+            .iter()
+            .find(|member| member.status.node == status.node)
+        {
+            bail!(
+                "is the same machine as {}, or a copy of its disk; list each machine once",
+                same.host.name
+            );
+        }
         Ok(Some((status, entry.done())))
     }
 

@@ -9,6 +9,7 @@ use anyhow::bail;
 use serde::Serialize;
 use weft_host::config::settings::{self, Key, Setting};
 use weft_host::config::{Options, Token};
+use weft_model::command;
 use weft_model::shell::quoted;
 
 use super::contact::{self, Member};
@@ -106,9 +107,12 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
     };
     rows.extend(entrance.admit_all(newcomers, &mut members)?);
     for (host, error) in contact::connect(&members, &request.via) {
-        rows.retain(|row| row.host != host);
-        rows.push(reported_failure(&host, &error));
+        let failure = reported_failure(&host, &error);
+        if let Some(row) = rows.iter_mut().find(|row| row.host == host) {
+            (row.done, row.up) = (failure.done, false);
+        }
     }
+    note_namesakes(&members);
 
     rows.extend(
         missing
@@ -189,6 +193,26 @@ fn note_unapplied(host: &Host<'_>, flags: &Options) {
     }
     for flag in &flags.unset {
         note(format!("unset {flag}"), format!("unset {flag}"));
+    }
+}
+
+/// Names the members that have the name of an earlier one.
+fn note_namesakes(members: &[Member<'_>]) {
+    for (index, Member { host, status, .. }) in members.iter().enumerate() {
+        let mut earlier = members[..index].iter();
+        let is_namesake = |other: &&Member<'_>| {
+            other.status.name == status.name && other.status.node != status.node
+        };
+        if let Some(other) = earlier.find(is_namesake) {
+            let rename = command!("weft --on {} config set name NAME", host.name);
+            report(
+                &host.name,
+                &format!(
+                    "has the same name as {}; to rename it: {rename}",
+                    other.host.name
+                ),
+            );
+        }
     }
 }
 

@@ -201,6 +201,13 @@ fn home_server_and_rented_one_join_either_cluster() {
     world.rent_in_new_cloud("rented", PRIVATE);
     world.in_each_order(|| {});
 
+    let error = world.up("home,root@home").fails_with(1);
+    assert!(
+        error.contains("root@home: is the same machine as home"),
+        "{error}"
+    );
+    world.servers[0].sh("weft reset --yes").ok();
+
     for (existing, rows) in [(0, ["was up", "joined"]), (1, ["joined", "was up"])] {
         world.servers[existing].sh("weft up").ok();
         assert_eq!(done(&world.up("home,rented").json()), rows);
