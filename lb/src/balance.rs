@@ -7,9 +7,7 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use weft_model::Proto;
 use weft_model::host::{BackendAddr, LocalFacts};
-use weft_model::objects::{
-    Abilities, Condition, Endpoint, ForwardedPorts, NetworkView, Scheduler, Service,
-};
+use weft_model::objects::{Condition, Endpoint, ForwardedPorts, NetworkView, Scheduler, Service};
 use weft_model::view::{BackendPort, View};
 
 use crate::frontend::Frontend;
@@ -126,7 +124,9 @@ impl Balancer<'_> {
         // other than this one keep it from getting warm.
         let is_warming = |e: &&Endpoint| match view.health_of(service, e).result.condition {
             Condition::Ready => true,
-            Condition::Failing => backends.chosen.contains(e) && !view.listeners(e).lacks(target),
+            Condition::Failing => {
+                backends.chosen.contains(e) && !e.health().listeners.lacks(target)
+            }
             _ => false,
         };
         let slow_start = settings.slow_start_secs.map(|secs| {
@@ -150,12 +150,8 @@ impl Balancer<'_> {
 
         let affinity_secs = service.affinity_secs();
         let scheduler = match settings.scheduler.unwrap_or_default() {
-            // Older hosts have only the Maglev table, and all hosts must choose alike.
-            Scheduler::Hash
-                if affinity_secs.is_some() && view.all_understand(Abilities::SCHEDULERS) =>
-            {
-                Scheduler::Source
-            }
+            // A new backend must not take the clients of others.
+            Scheduler::Hash if affinity_secs.is_some() => Scheduler::Source,
             scheduler => scheduler,
         };
         let with_same_table = known.filter(|known| {

@@ -107,7 +107,6 @@ impl PreviousPlan<'_> {
         let before = self.view;
         let same_view = before.endpoints == view.endpoints
             && before.draining == view.draining
-            && before.abilities == view.abilities
             && before.networks == view.networks
             && before.distances == view.distances
             && member_states(before).eq(member_states(view));

@@ -221,8 +221,8 @@ impl<'a> CurrentRules<'a> {
 mod tests {
     use weft_model::host::LocalFacts;
     use weft_model::objects::{
-        Abilities, Check, Endpoint, HEALTH_LABEL, HealthCheck, Liveness, Member, ServicePort,
-        ServiceSpec, WhenUnready,
+        Check, Endpoint, HEALTH_LABEL, HealthCheck, Liveness, Member, ServicePort, ServiceSpec,
+        WhenUnready,
     };
     use weft_model::view::View;
     use weft_model::{AddressPlan, ClusterId, EndpointId, Label, NodeId};
@@ -289,8 +289,6 @@ mod tests {
         view.endpoints[0].node = host.id;
         view.members.push(host);
         view.awaited.push(view.endpoints.remove(0));
-
-        view.abilities.insert(ME, Abilities::OURS);
         Arc::make_mut(&mut view.services[0]).spec.health = Some(HealthCheck::new(Check::Tcp));
         set_health(&mut view, "log=failing@1");
         view
@@ -347,7 +345,6 @@ mod tests {
     #[test]
     fn connections_leave_a_former_leader_only_if_the_service_refuses_unready_backends() {
         let mut view = view();
-        view.abilities.insert(ME, Abilities::OURS);
         Arc::make_mut(&mut view.services[0]).spec.health = Some(HealthCheck::new(Check::Tcp));
         set_health(&mut view, "log=failing@1");
         let leader = (HEALTH_LABEL.to_owned(), "log=ready@1".to_owned());

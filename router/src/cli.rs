@@ -47,7 +47,9 @@ use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use weft_host::config::typed::{self, TimeError};
 
 use crate::show::JsonFlag;
-pub(crate) use cluster_args::{DnsCommand, NetworkCommand, NodeCommand, NodeRekeyArgs, NodeRmArgs};
+pub(crate) use cluster_args::{
+    DnsCommand, NetworkCommand, NodeCommand, NodeLeaveBehindArgs, NodeRekeyArgs, NodeRmArgs,
+};
 pub(crate) use endpoint_args::{AttachArgs, DetachArgs, EndpointArgs, RunArgs, TargetArgs};
 pub(crate) use service_args::{
     ChoiceArgs, HealthArgs, ServiceArgs, ServiceCommand, ServiceUpdateArgs,

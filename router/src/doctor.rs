@@ -9,8 +9,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use serde::Serialize;
-use serde::de::DeserializeOwned;
-use weft_client::{Client, ClientError, Get, routes};
+use weft_client::{Client, ClientError, routes};
 use weft_host::config::{FileConfig, Options, UpConfig, kernel_hostname};
 use weft_host::warning::to_warning;
 use weft_model::control::{PeerRow, Severity, Status, Warning};
@@ -127,23 +126,12 @@ fn ask(config: &UpConfig) -> Result<Answers, ClientError> {
     Ok(Answers {
         status: client.get(&routes::STATUS)?,
         peers: client.get(&routes::PEERS)?,
-        nodes: list_if_known(&client, &routes::NODES)?,
-        measured: list_if_known(&client, &routes::MEASURED_PEERS)?,
-        ports: list_if_known(&client, &routes::LOCAL_PORTS)?,
-        firewall: list_if_known(&client, &routes::FIREWALL)?,
-        shared_names: list_if_known(&client, &routes::SHARED_NAMES)?,
+        nodes: client.get(&routes::NODES)?,
+        measured: client.get(&routes::MEASURED_PEERS)?,
+        ports: client.get(&routes::LOCAL_PORTS)?,
+        firewall: client.get(&routes::FIREWALL)?,
+        shared_names: client.get(&routes::SHARED_NAMES)?,
     })
-}
-
-fn list_if_known<T: DeserializeOwned + Default>(
-    client: &Client,
-    route: &Get<T>,
-) -> Result<T, ClientError> {
-    match client.get(route) {
-        // An older daemon, which is a finding of its own.
-        Err(error) if error.is_unknown_path() => Ok(T::default()),
-        answer => answer,
-    }
 }
 
 /// Returns notes on a service that was just created or changed, one line each.

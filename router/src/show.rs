@@ -129,8 +129,7 @@ pub(crate) fn status(status: &Status) -> String {
     if !status.held_back_by.is_empty() {
         let names: Vec<&str> = status.held_back_by.iter().map(Label::as_str).collect();
         text += &format!(
-            "{:<14}{}: features that all nodes must support stay off until these are upgraded to \
-             this version\n",
+            "{:<14}{}: features that need this version on all hosts wait for them\n",
             "older weft",
             names.join(", ")
         );
@@ -172,7 +171,7 @@ pub(crate) fn peers(rows: &[PeerRow], wide: bool) -> String {
     let cells = rows.iter().map(|row| {
         let mut cells = vec![
             row.name.to_string(),
-            liveness(row.liveness).to_owned(),
+            liveness(row.liveness, row.too_old).to_owned(),
             row.carrier.clone(),
             keys(row).to_owned(),
             match row.idle {
@@ -202,7 +201,6 @@ pub(crate) fn peers(rows: &[PeerRow], wide: bool) -> String {
 
     let reasons: String = rows.iter().filter_map(why_not_better).collect();
     let mut reasons = reasons + &carriers(rows);
-    reasons.extend(rows.iter().filter_map(why_classical));
     if !wide {
         reasons.extend(rows.iter().filter_map(unusual));
     }
@@ -218,16 +216,8 @@ fn keys(row: &PeerRow) -> &'static str {
     match row.post_quantum {
         _ if row.carrier == "vxlan" => "-",
         Some(true) => "post-quantum",
-        Some(false) => "classical",
-        None => "-",
+        _ => "-",
     }
-}
-
-fn why_classical(row: &PeerRow) -> Option<String> {
-    let name = &row.name;
-    (keys(row) == "classical").then(|| {
-        format!("{name}: keys without ML-KEM, because it runs an earlier version of weft\n")
-    })
 }
 
 /// Why a peer is not reached directly over UDP.
@@ -241,7 +231,7 @@ fn why_not_better(row: &PeerRow) -> Option<String> {
     }
 
     let is_best = row.path.is_some() && !row.tcp && !is_down;
-    if is_best || row.idle || row.paths.is_empty() {
+    if is_best || row.idle || row.too_old || row.paths.is_empty() {
         return None;
     }
 
@@ -282,6 +272,7 @@ fn why_not_better(row: &PeerRow) -> Option<String> {
 /// `weft path`.
 pub(crate) fn paths(row: &PeerRow) -> String {
     let headline = match row.carrier.as_str() {
+        _ if row.too_old => format!("{} has a weft that is too old; see: weft status", row.name),
         _ if row.liveness == Liveness::Down => format!("{} is down", row.name),
         _ if row.idle => format!("{} gets a session when a packet needs one", row.name),
         "-" => format!("{} is unreachable", row.name),
@@ -480,7 +471,7 @@ pub(crate) fn nodes(rows: &[NodeRow]) -> String {
             format!("{}{me}", row.name),
             row.node.clone(),
             [
-                liveness(row.liveness),
+                liveness(row.liveness, row.too_old),
                 if row.draining { ", draining" } else { "" },
                 if row.ephemeral { ", ephemeral" } else { "" },
             ]
@@ -599,8 +590,9 @@ pub(crate) fn attached(attached: &Attached) -> String {
     ])
 }
 
-fn liveness(state: Liveness) -> &'static str {
+fn liveness(state: Liveness, is_too_old: bool) -> &'static str {
     match state {
+        _ if is_too_old => "too-old",
         Liveness::Alive => "alive",
         Liveness::Silent | Liveness::Unheard => "silent",
         Liveness::Down => "down",
@@ -696,28 +688,6 @@ mod tests {
         assert!(endpoints(&[]).contains("no containers are attached"));
         assert!(services(&[]).contains("no services"));
         assert!(nodes(&[]).contains("no nodes"));
-    }
-
-    #[test]
-    fn peers_without_post_quantum_keys_are_explained() {
-        let row = |carrier: &str, post_quantum: Option<bool>| -> PeerRow {
-            serde_json::from_value(serde_json::json!({
-                "node": "2222", "name": "beta", "liveness": "alive", "carrier": carrier, "carrier_why": "",
-                "path": "192.0.2.1:6783", "rtt_ms": null, "handshake_age_secs": null, "tx_bytes": 0,
-                "rx_bytes": 0, "mtu": null, "post_quantum": post_quantum,
-            }))
-            .unwrap()
-        };
-        let why = "beta: keys without ML-KEM, because it runs an earlier version of weft";
-        for (row, keys, is_explained) in [
-            (row("udp", Some(true)), " post-quantum ", false),
-            (row("esp", Some(false)), " classical ", true),
-            (row("vxlan", Some(true)), " - ", false),
-        ] {
-            let text = peers(&[row], false);
-            assert!(text.contains(keys), "{text}");
-            assert_eq!(text.contains(why), is_explained, "{text}");
-        }
     }
 
     #[test]

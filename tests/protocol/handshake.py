@@ -15,6 +15,8 @@ from wire import Datagram, Reader, extra_field, le, require, sized, varint
 SHARE_HEADER = Datagram.RESPONSE.header + bytes(8)
 SHARE_SIZE = 1088
 SHARE_FIELD = 3
+# The extra field that announces level 8.
+LEVEL = bytes.fromhex("010403f1ffff")
 
 
 def capabilities(cipher: str) -> bytes:

@@ -7,7 +7,7 @@ from ipaddress import ip_address
 from secrets import randbelow, randbits, token_bytes
 
 from cluster import Invitation, Welcome
-from handshake import Attempt, Handshake, JoinHandshake, KemKey, MemberHandshake, capabilities
+from handshake import LEVEL, Attempt, Handshake, JoinHandshake, KemKey, MemberHandshake, capabilities
 from keys import Identity, Session
 from wire import (
     CONTROL,
@@ -54,7 +54,7 @@ class Node:
         claim += identity.noise_key + invitation.member.noise_key
         payload = identity.node_id + sized(identity.signing_key.sign(claim))
         payload += sized(self.name.encode()) + varint(self.generation)
-        payload += capabilities(cipher) + sized(b"")
+        payload += capabilities(cipher) + sized(LEVEL)
         for _ in retries():
             handshake = JoinHandshake(self._attempt(cipher, payload, JOIN_INDEX_BIT), invitation)
             if session := self._initiate(handshake):
@@ -74,7 +74,7 @@ class Node:
             self.counter += 1
             payload = self.identity.node_id
             payload += varint(self.generation) + varint(self.counter) + varint(self.instance)
-            payload += capabilities(cipher) + sized(b"") + sized(kem.extra)
+            payload += capabilities(cipher) + sized(b"") + sized(LEVEL + kem.extra)
             handshake = MemberHandshake(self._attempt(cipher, payload), welcome, peer, kem)
             if session := self._initiate(handshake):
                 require("kem_secret" in session.secrets, "the session is not post-quantum")

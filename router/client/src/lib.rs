@@ -78,11 +78,6 @@ impl ClientError {
         )
     }
 
-    /// Whether the daemon doesn't know the requested path, because it is older than this program.
-    pub fn is_unknown_path(&self) -> bool {
-        matches!(self, Self::Remote(error) if error.kind == ErrorKind::NotFound)
-    }
-
     pub fn is_not_running(&self) -> bool {
         matches!(self, Self::NotRunning(_))
     }
@@ -104,16 +99,6 @@ impl Client {
 
     pub fn get<T: DeserializeOwned>(&self, route: &Get<T>) -> Result<T, ClientError> {
         self.call(Method::GET, &route.path, Bytes::new())
-    }
-
-    /// GET of a path that the daemon of an earlier release lacks.
-    pub fn get_recent<T: DeserializeOwned>(&self, route: &Get<T>) -> anyhow::Result<T> {
-        match self.get(route) {
-            Err(error) if error.is_unknown_path() => {
-                anyhow::bail!("the running daemon is too old for this; first run: weft restart")
-            }
-            answer => Ok(answer?),
-        }
     }
 
     /// Adds the remedy to a refusal by a daemon of another version, which may not know the path or

@@ -27,10 +27,10 @@ use weft_model::flows::FlowRow;
 use weft_model::multicast::MulticastView;
 use weft_model::objects::{
     AttachRequest, Attached, BoundName, CheckRequest, ConnectionReport, DetachRequest, Detached,
-    DrainRequest, Drained, EndpointRow, Explanation, ExternalAttached, ExternalRequest, ModeSpec,
-    MulticastSpec, NameRow, NameSpec, NetworkRow, NetworkSpec, NodeRow, PolicyChanges, PolicyView,
-    PortReservation, Rekeying, ReleaseRequest, RemoveRequest, Removed, RevokeRequest, Revoked,
-    Rule, RuleRow, ServiceRow, ServiceSpec, Suggestions,
+    DrainRequest, Drained, EndpointRow, Explanation, ExternalAttached, ExternalRequest,
+    LevelRequest, ModeSpec, MulticastSpec, NameRow, NameSpec, NetworkRow, NetworkSpec, NodeRow,
+    PolicyChanges, PolicyView, PortReservation, Rekeying, ReleaseRequest, RemoveRequest, Removed,
+    RevokeRequest, Revoked, Rule, RuleRow, ServiceRow, ServiceSpec, Suggestions,
 };
 use weft_model::ports::rows::PortList;
 use weft_model::ports::{Exposure, ExposureRequest};
@@ -71,6 +71,7 @@ routes! {
     REMOVE_NODE: Post<RemoveRequest, Removed> = "/v1/nodes/remove";
     REKEY: Post<Empty, Rekeying> = "/v1/nodes/rekey";
     REKEYING: Get<Rekeying> = "/v1/nodes/rekey";
+    START_LEVEL: Post<LevelRequest, Empty> = "/v1/nodes/level";
     LEAVE: Post<Empty, Empty> = "/v1/leave";
 
     // Endpoints

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use weft_model::compose::{ContainerRow, HomesState, ProjectState, ServiceOnHost};
 use weft_model::homes::ProjectCopies;
 use weft_model::objects::{
-    Abilities, Condition, Endpoint, Liveness, SERVICE_TAG_LABEL, ServiceState, query_name,
-    service_tag,
+    Endpoint, Liveness, SERVICE_TAG_LABEL, ServiceState, query_name, service_tag,
 };
 use weft_model::text::plain;
 use weft_model::view::{View, node_name};
@@ -65,47 +64,8 @@ fn services(view: &View, project: &str, copies: &ProjectCopies) -> Vec<ServiceOn
             });
         }
     }
-    rows.extend(unannounced(view, project));
     rows.sort_by(|a, b| (&a.service, &a.node).cmp(&(&b.service, &b.node)));
     rows
-}
-
-/// Returns the running services on hosts with an older weft. Compose gives each container its
-/// service as the second name.
-fn unannounced(view: &View, project: &str) -> Vec<ServiceOnHost> {
-    let away = view.away.iter().filter(|away| !away.is_removed);
-    let endpoints: Vec<&Endpoint> = view
-        .endpoints
-        .iter()
-        .chain(away.map(|away| &away.endpoint))
-        .filter(|e| e.project() == Some(project) && !view.understands(&e.node, Abilities::PROJECTS))
-        .collect();
-
-    let mut rows = BTreeMap::new();
-    for endpoint in &endpoints {
-        let name = endpoint
-            .names
-            .get(1)
-            .cloned()
-            .unwrap_or_else(|| endpoint.called());
-        let state = match endpoint.engine_health() {
-            _ if view.is_down(endpoint) => ServiceState::Unknown,
-            Condition::Starting => ServiceState::Starting,
-            Condition::Failing => ServiceState::Unhealthy,
-            Condition::Ready | Condition::Draining => ServiceState::Running,
-        };
-        let row = ServiceOnHost {
-            service: name.to_string(),
-            node: node_name(view, &endpoint.node),
-            local: false,
-            state,
-            has_volume: false,
-            spare: false,
-            containers: containers(&endpoints, &endpoint.node, project, name.as_str()),
-        };
-        rows.insert((endpoint.node, name), row);
-    }
-    rows.into_values().collect()
 }
 
 /// A container has one endpoint in each of its networks.
@@ -119,7 +79,7 @@ fn containers(
     let name = query_name(service);
     let is_of_service = |endpoint: &Endpoint| match endpoint.labels.get(SERVICE_TAG_LABEL) {
         Some(own) => *own == tag,
-        // An older weft sets no tag. There, another service's alias counts too.
+        // Earlier releases set no tag. There, another service's alias counts too.
         None => endpoint.has_name(&name),
     };
     let own = endpoints

@@ -15,6 +15,7 @@ use weft_core::ipam::{Allocator, Ring};
 use weft_core::node::{Command, Input, Named, Node, NodeConfig, Output, Reply, Start};
 use weft_core::store::Stored;
 use weft_model::objects::EndpointKind;
+use weft_model::objects::Level;
 use weft_model::{AddressPlan, ClusterId, Label, NodeId, Now, WallMicros};
 
 /// Number of commands in one transaction of the daemon's disk.
@@ -127,6 +128,7 @@ fn settle(node: &mut Node, out: &mut Vec<Output>) -> usize {
 fn member() -> Node {
     let mut random = Random::from_seed([3; 32]);
     let config = NodeConfig {
+        level: Level::OURS,
         name: label("alpha"),
         named: Named::ByPerson,
         cipher: Cipher::ChaCha20Poly1305,

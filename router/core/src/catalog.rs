@@ -42,6 +42,7 @@ mod log;
 mod order;
 mod read;
 mod rivals;
+mod room;
 mod secret;
 mod sendable;
 mod services;
@@ -174,8 +175,8 @@ pub struct Catalog {
     /// Own records that a copy's records have replaced. They are written again; the log's limits
     /// apply.
     overwritten: Vec<Record>,
-    /// Own swept records that a peer still has.
-    returned: BTreeMap<Slot, Record>,
+    /// See [`Self::set_held_back`].
+    held_back: Option<String>,
     /// Highest floor of an own checkpoint that makes a peer refuse the stored one; 0 if none is
     /// known.
     rival_floor: u64,
@@ -214,7 +215,7 @@ impl Catalog {
             displaced: BTreeMap::new(),
             collided: false,
             overwritten: Vec::new(),
-            returned: BTreeMap::new(),
+            held_back: None,
             rival_floor: 0,
             gaps: Gaps::default(),
             inventory_writers: BTreeSet::new(),
@@ -344,7 +345,6 @@ impl Catalog {
         wall: WallMicros,
     ) -> Result<Applied, DropReason> {
         let writer = record.writer();
-        self.note_returned(record);
         self.note_rival(record);
 
         self.check_place(record)?;
@@ -366,7 +366,7 @@ impl Catalog {
         let is_full = self
             .logs
             .get(&writer)
-            .is_some_and(|log| log.is_full_for(record));
+            .is_some_and(|log| log.is_full_for(record, log::MAX_BYTES));
         if let Some(other) = self.twin(record) {
             // The other record also stays if there is no room for its replacement.
             if other.hash() < record.hash() || is_full {

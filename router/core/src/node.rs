@@ -67,7 +67,7 @@ use crate::session::drops::DropReason;
 use crate::session::guard::Guard;
 use crate::store::Stored;
 use crate::sync::Past;
-use weft_model::objects::{Abilities, Endpoint};
+use weft_model::objects::Endpoint;
 use weft_model::underlay::UdpEnds;
 use weft_model::view::{PeerView, View};
 use weft_model::{AddressPlan, ClusterId, Generation, NodeId, Now, WallMicros};
@@ -310,12 +310,6 @@ impl Node {
     /// All records; `None` before the node is a member.
     pub fn catalog(&self) -> Option<&Catalog> {
         self.member().map(|cluster| &cluster.replica().catalog)
-    }
-
-    /// Whether all members announce these abilities. Until then no node may use them.
-    pub fn all_understand(&self, wanted: Abilities) -> bool {
-        self.member()
-            .is_some_and(|cluster| cluster.peers().all_understand(wanted, cluster.replica()))
     }
 
     pub fn roster(&self) -> Option<&Roster> {

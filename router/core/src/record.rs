@@ -24,7 +24,6 @@ use crate::crypto;
 use crate::crypto::memo;
 use crate::identity::Identity;
 use weft_model::digest::sha256;
-use weft_model::objects::older;
 use weft_model::objects::{Kind, Lineage, Object};
 use weft_model::{ClusterId, Generation, NodeId, Stamp};
 
@@ -227,9 +226,7 @@ impl Record {
     /// The decoded object and its lineage; `None` for a tombstone, and for values that this version
     /// can't read.
     pub(crate) fn object(&self) -> Option<&(Object, Lineage)> {
-        // Check the kind before the cache, which may have been filled when an older node was
-        // inspected from outside.
-        if !older::is_known(self.kind()) || self.is_tombstone() {
+        if self.is_tombstone() {
             return None;
         }
 

@@ -38,13 +38,13 @@ use crate::mutation::{self, Mutation};
 use crate::store::{Batch, Stored, Table};
 use crate::thresholds::Thresholds;
 use weft_model::digest::sha256;
-use weft_model::objects::older;
 use weft_model::wire;
 use weft_model::{ClusterId, NodeId, NodeName, WallMicros};
 
 pub use crate::rights::Rights;
 pub use branch::{Fork, KnownForks};
 pub use error::RosterError;
+pub(crate) use intake::MAX_LINKS;
 #[cfg(feature = "fuzz")]
 pub(crate) use link::reencode;
 use link::{Admission, Body, Link};
@@ -143,7 +143,6 @@ pub struct Roster {
     /// This node's records from this index on are not durable yet. They must not be sent: if they
     /// were lost in a crash, other records would get their indices, and the chain would be forked.
     unsynced: Option<(NodeId, u32)>,
-    has_older_members: bool,
     is_restored: bool,
     /// A node has knocked that may have joined after the backup. Knocks carry no admission.
     has_unknown_callers: bool,
@@ -324,14 +323,13 @@ impl Roster {
 
     /// Whether the cluster is too large for sessions between all members.
     pub(crate) fn is_large(&self) -> bool {
-        older::is_current() && self.members().len() > SMALL_CLUSTER
+        self.members().len() > SMALL_CLUSTER
     }
 
     /// Whether so many nodes were removed that their records slow down a new member.
     pub(crate) fn is_old(&self) -> bool {
-        older::is_current()
-            && (self.revoked().len() > Thresholds::current().removed_nodes
-                || mutation::is_on(Mutation::OldAtOnce))
+        self.revoked().len() > Thresholds::current().removed_nodes
+            || mutation::is_on(Mutation::OldAtOnce)
     }
 
     /// Status of `id`, which decides whether its records count.
@@ -544,7 +542,6 @@ impl Roster {
             digest: 0,
             intake: BTreeMap::new(),
             unsynced: None,
-            has_older_members: false,
             is_restored: false,
             has_unknown_callers: false,
             signed_keys: BTreeMap::new(),
@@ -598,7 +595,7 @@ impl Roster {
 
     fn issue(&mut self, identity: &Identity, body: Body) -> Result<Issued, RosterError> {
         let me = identity.id();
-        if self.chain_len(&me) >= self.max_own_links() {
+        if self.chain_len(&me) >= MAX_LINKS {
             return Err(RosterError::Full);
         }
 

@@ -55,6 +55,7 @@ use links::Links;
 use refusal::Refused;
 use registry::Registry;
 use timers::{KEEPALIVE_UNANSWERED, POLL, keepalive_idle};
+use weft_model::objects::Level;
 use weft_model::path::{Path, PathInfo};
 use weft_model::underlay::UnderlayAddr;
 use weft_model::wire;
@@ -92,6 +93,8 @@ pub struct Sessions {
     polls: usize,
     /// Sessions that only control messages have used end early.
     is_on_demand: bool,
+    /// Peers below this level get no session.
+    lowest_level: Level,
 }
 
 impl Sessions {
@@ -111,6 +114,7 @@ impl Sessions {
             next_poll: now,
             polls: 0,
             is_on_demand: false,
+            lowest_level: Level::PREVIOUS,
             config,
         }
     }
@@ -305,6 +309,14 @@ impl Sessions {
         }
     }
 
+    pub(crate) fn level(&self) -> Level {
+        self.config.level
+    }
+
+    pub(crate) fn set_lowest_level(&mut self, level: Level) {
+        self.lowest_level = level;
+    }
+
     /// Sets whether sessions end early if only control messages have used them.
     pub(crate) fn set_on_demand(&mut self, is_on_demand: bool) {
         self.is_on_demand = is_on_demand;
@@ -450,8 +462,6 @@ impl Sessions {
                 established: live.since,
                 generation: live.generation,
                 capabilities: live.capabilities,
-                abilities: live.abilities,
-                is_post_quantum: live.is_post_quantum,
                 transport: live.transport.clone(),
                 silent: link.silent,
                 is_deaf: link.reported_deaf,

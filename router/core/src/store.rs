@@ -17,15 +17,18 @@
 //! | 12 | id of a running container | the names that its project has had | daemon |
 //! | 13 | none | the containers that are stopped while their project moves | daemon |
 //!
-//! Table 4 also has the format of the whole store ([`FORMAT`]): two bytes, big endian, followed by
-//! the version of weft that wrote it. A store without that row has format 1.
+//! Table 4 also has the format of the whole store: two bytes, big endian, followed by the version of
+//! weft that wrote it. A store without that row has format 1. The format rises by one with each
+//! [`Level`] after 7 that the cluster starts, so that older programs refuse the store. Unknown rows
+//! and tables are kept.
 
 use std::collections::BTreeMap;
 
-/// Format of the whole store. It is raised only for changes that an older weft must not open.
-/// Unknown rows and tables are kept.
-pub const FORMAT: u16 = 1;
+use weft_model::objects::Level;
+
 const FORMAT_ROW: &[u8] = b"format";
+/// Difference between a level and its format.
+const LEVEL_OF_FORMAT_0: u8 = 6;
 
 /// The store has a later format, so nothing in it was read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -109,11 +112,13 @@ impl Batch {
     }
 }
 
-/// The row with the store's format and this version of weft.
-pub(crate) fn format_row() -> (Key, Option<Vec<u8>>) {
-    let mut row = FORMAT.to_be_bytes().to_vec();
-    row.extend_from_slice(env!("CARGO_PKG_VERSION").as_bytes());
-    (Table::Cluster.key(&[FORMAT_ROW]), Some(row))
+/// Returns the row of a store whose cluster has started this level.
+pub(crate) fn format_batch(level: Level) -> Batch {
+    let format = [0, level.0 - LEVEL_OF_FORMAT_0];
+    let mut batch = Batch::new();
+    let row = [&format, env!("CARGO_PKG_VERSION").as_bytes()].concat();
+    batch.put(Table::Cluster.key(&[FORMAT_ROW]), row);
+    batch
 }
 
 /// Content of the store at the start.
@@ -135,6 +140,16 @@ impl Stored {
         self.0.get(&table.key(parts)).map(Vec::as_slice)
     }
 
+    /// Returns the level that the cluster has started, if the format is readable.
+    pub(crate) fn started_level(&self) -> Level {
+        match self.get(Table::Cluster, &[FORMAT_ROW]) {
+            Some([0, format, ..]) => {
+                Level(format.saturating_add(LEVEL_OF_FORMAT_0)).max(Level::PREVIOUS)
+            }
+            _ => Level::PREVIOUS,
+        }
+    }
+
     /// Checks that this weft can read the store's format.
     pub fn check_format(&self) -> Result<(), Later> {
         let Some(row) = self.get(Table::Cluster, &[FORMAT_ROW]) else {
@@ -142,7 +157,7 @@ impl Stored {
         };
 
         match row.split_first_chunk() {
-            Some((format, _)) if u16::from_be_bytes(*format) <= FORMAT => Ok(()),
+            Some(([0, format], _)) if *format <= Level::OURS.0 - LEVEL_OF_FORMAT_0 => Ok(()),
             Some((_, version)) => Err(Later(String::from_utf8_lossy(version).into_owned())),
             None => Err(Later("of an unknown version".to_owned())),
         }
@@ -187,9 +202,12 @@ mod tests {
             Ok(()),
             "written before formats had a row"
         );
-        stored.apply(&Batch(vec![format_row()]));
+        assert_eq!(stored.started_level(), Level(7));
+        stored.apply(&format_batch(Level(8)));
+        assert!(stored.0.values().all(|row| row.starts_with(&[0, 2])));
+        assert_eq!(stored.started_level(), Level(8));
         assert_eq!(stored.check_format(), Ok(()));
-        let row = [&(FORMAT + 1).to_be_bytes()[..], b"9.1.0"].concat();
+        let row = [&[0, 99][..], b"9.1.0"].concat();
         stored.0.insert(Table::Cluster.key(&[FORMAT_ROW]), row);
         let later = stored.check_format().unwrap_err().to_string();
         assert!(later.contains("use weft 9.1.0 or later"), "{later}");

@@ -251,6 +251,7 @@ fn nodes() -> Subject {
         underlay: vec![SocketAddr::from(([192, 0, 2, 1], 6783)); addresses],
         tcp_port: NonZeroU16::new(443),
         caps: 5,
+        started: weft_model::objects::Level::OURS,
     };
     // An IPv4 address with its port takes seven bytes of input.
     let per_byte = size_of::<SocketAddr>() / 6;

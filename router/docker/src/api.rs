@@ -188,7 +188,7 @@ impl DockerApi {
                 State::Starting | State::Closed(_) => {}
             });
             let mounts = mounted_sockets(&local, directory);
-            self.report([list::older_hosts(&view), fetcher.warnings(&view), mounts].concat());
+            self.report([fetcher.warnings(&view), mounts].concat());
 
             if !is_fetched || !is_complete || !silence.is_empty() {
                 passes.repeat_in(RETRY_INTERVAL);

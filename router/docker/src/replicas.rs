@@ -16,7 +16,7 @@ use weft_host::services::listeners::reachable_ports;
 use weft_host::system::listeners::listening;
 use weft_model::compose::{ProjectVips, Replica, UnreadyHosts};
 use weft_model::objects::{
-    Abilities, Condition, ContainerPorts, Endpoint, Listeners, ServiceState, query_name,
+    Condition, ContainerPorts, Endpoint, Listeners, ServiceState, query_name,
 };
 use weft_model::view::{View, node_name};
 use weft_model::{EndpointId, Label, Proto};
@@ -125,11 +125,9 @@ impl Driver {
         let view = self.core.current_view()?;
         let specs = view.services.iter().map(|service| &service.spec);
         let own = specs.filter(|spec| spec.project_vip().is_some_and(|vip| vip.project == project));
-        let older = view.lacking(Abilities::PROJECT_VIPS);
         Ok(ProjectVips {
             services: own.cloned().collect(),
             may_publish: view.may_publish(&view.me),
-            older_hosts: older.map(|member| member.name.clone()).collect(),
         })
     }
 }
@@ -187,7 +185,7 @@ fn replica(
         let mut open = open_ports.iter();
         !unready.contains_key(&endpoint.id)
             && endpoint.health().stopping.is_none()
-            && !open.any(|port| view.listeners(endpoint).lacks(*port))
+            && !open.any(|port| endpoint.health().listeners.lacks(*port))
     };
     let has_records = !endpoints.is_empty() || summary.on_weft().next().is_none();
     let has_substitute = |endpoint: &&Endpoint| {
@@ -242,7 +240,7 @@ fn unready_hosts<'a>(
             continue;
         };
         let host = node_name(view, &one.node);
-        if condition == Condition::Starting || *view.listeners(one) == Listeners::Starting {
+        if condition == Condition::Starting || one.health().listeners == Listeners::Starting {
             hosts.starting.insert(host);
         } else {
             hosts.failing.insert(host);

@@ -19,7 +19,7 @@ use weft_core::carriers::Devices;
 use weft_core::node::{Command, CommandError, JoinFailure, Node, Reply};
 use weft_core::vm::VmGeneration;
 use weft_model::carrier::EspState;
-use weft_model::objects::{Liveness, Member, OccupiedPort, PublishedPort};
+use weft_model::objects::{Liveness, Member, PublishedPort};
 use weft_model::view::{PeerView, View};
 use weft_model::warning::ClusterWarning;
 use weft_model::{EndpointId, ErrorKind, NodeId, NodeName, Now, PeerNumber};
@@ -50,8 +50,6 @@ pub enum Message {
     InForce(u64, Option<String>),
     /// Answer to [`Notice::Query`].
     Seen(u64, Result<Vec<u8>, String>),
-    /// Published ports that are in use on this host, with their owners.
-    Conflicts(Vec<OccupiedPort>),
     /// Addresses of this host, and the addresses at which peers may reach it.
     HostAddrs(Vec<IpAddr>, Vec<SocketAddr>),
     /// The host was renamed.

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use weft_core::node::{Command, CommandError, Reply};
 use weft_model::NodeId;
 use weft_model::diagnostics::{MAX_DIAGNOSTICS, Observations, Question};
-use weft_model::objects::{Abilities, Liveness};
+use weft_model::objects::Liveness;
 use weft_model::text::plain;
 use weft_model::view::View;
 
@@ -75,18 +75,6 @@ impl Core {
         members: &[NodeId],
         question: impl Fn(NodeId, Option<&T>) -> Question + Clone + Send + Sync + 'static,
     ) -> Answers<T> {
-        self.ask_able(view, members, Abilities::DIAGNOSTICS, question)
-            .await
-    }
-
-    /// Like [`Self::ask_members`], for a query that needs these abilities.
-    pub async fn ask_able<T: DeserializeOwned + Send + 'static>(
-        &self,
-        view: &View,
-        members: &[NodeId],
-        needed: Abilities,
-        question: impl Fn(NodeId, Option<&T>) -> Question + Clone + Send + Sync + 'static,
-    ) -> Answers<T> {
         let mut answers = Answers {
             by: BTreeMap::new(),
             silent: BTreeMap::new(),
@@ -98,11 +86,12 @@ impl Core {
         for member in others.filter_map(|id| view.member(id)) {
             let id = member.id;
             let name = member.name.to_string();
-            if member.liveness == Liveness::Down {
+            if view.is_too_old(&id) {
+                answers
+                    .silent
+                    .insert(name, "its weft is too old".to_owned());
+            } else if member.liveness == Liveness::Down {
                 answers.silent.insert(name, "it is down".to_owned());
-            } else if !view.understands(&id, needed) {
-                let why = "an older weft runs there, which does not support this";
-                answers.silent.insert(name, why.to_owned());
             } else {
                 let core = self.clone();
                 let slots = slots.clone();

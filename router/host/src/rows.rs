@@ -10,8 +10,8 @@ use weft_model::carrier::{Carrier, VxlanView, Why};
 use weft_model::control::{FastPathCounters, PathRow, PeerRow};
 use weft_model::layout::{peer_mac, vxlan_mac};
 use weft_model::objects::{
-    Abilities, BackendRow, Condition, DETAILS_LABEL, Endpoint, EndpointRow, HealthState, NameRow,
-    NetworkRow, NetworkView, NodeRow, SERVICE_TAG_LABEL, Service, ServiceRow, WEFT_PREFIX,
+    BackendRow, Condition, DETAILS_LABEL, Endpoint, EndpointRow, HealthState, NameRow, NetworkRow,
+    NetworkView, NodeRow, SERVICE_TAG_LABEL, Service, ServiceRow, WEFT_PREFIX,
 };
 use weft_model::path::{Path, PathState};
 use weft_model::underlay::{Offload, OffloadState, UnderlayAddr};
@@ -110,6 +110,7 @@ pub fn nodes(view: &View) -> Vec<NodeRow> {
             key: member.id.0.iter().map(|b| format!("{b:02x}")).collect(),
             name: member.name.clone(),
             liveness: member.liveness,
+            too_old: view.is_too_old(&member.id),
             me: member.id == view.me,
             prefixes: member.prefixes.clone(),
             host_addrs: member.host_addrs.clone(),
@@ -166,9 +167,6 @@ pub fn service_row(view: &View, down: &Down, service: &Service) -> ServiceRow {
 
     let selected = view.selected(service);
     let scheduling = service.scheduling(&selected);
-    let older = scheduling
-        .needs_support()
-        .then(|| view.lacking(Abilities::SCHEDULERS));
     ServiceRow {
         spec: service.spec.clone(),
         vip: service.vip,
@@ -180,11 +178,6 @@ pub fn service_row(view: &View, down: &Down, service: &Service) -> ServiceRow {
             .chain(lost)
             .collect(),
         scheduling_in_force: scheduling,
-        hashing_hosts: older
-            .into_iter()
-            .flatten()
-            .map(|member| member.name.clone())
-            .collect(),
         uncounted_hosts: BTreeMap::new(),
         conflicts: ports_held(view, [service], |_| true)
             .into_iter()
@@ -273,6 +266,7 @@ pub fn peers(view: &View, known: &[PeerView], counters: &Counters) -> Vec<PeerRo
                 handshake_age_secs: peer
                     .and_then(|p| p.handshake_age_millis)
                     .map(|millis| millis as f64 / 1000.0),
+                too_old: view.is_too_old(&member.id),
                 post_quantum: peer.and_then(|p| p.post_quantum),
                 idle: peer.is_some_and(|p| p.is_idle),
                 tx_packets: traffic.map_or(0, |t| t.tx_packets),

@@ -20,7 +20,7 @@ use serde_json::Value;
 use weft_compose::warning::ProjectWarning;
 use weft_kernel::KernelWarning;
 use weft_model::control::Warning;
-use weft_model::objects::{Abilities, ClosedPorts, Liveness, Member, Rate};
+use weft_model::objects::{ClosedPorts, Liveness, Member, Rate, UPGRADE_STOPPED};
 use weft_model::view::{Blocked, View, node_name};
 use weft_model::waits::{Usage, Wait};
 use weft_model::warning::{Class, Classified, ClusterWarning, Node};
@@ -59,9 +59,8 @@ pub enum DaemonWarning {
         since: Option<u64>,
         containers: usize,
     },
-    /// Containers on these hosts get no multicast packets, because their version does not
-    /// distribute them.
-    MulticastIgnored { on: Vec<NodeName> },
+    /// A member gets no sessions because of its version.
+    TooOld { node: Node, needed: String },
     /// A container has sent more multicast in the last minute than it may.
     MulticastExceeded {
         container: Label,
@@ -264,7 +263,6 @@ pub fn causes(
     all.extend(view.blocked.iter().map(blocked));
     all.extend(view.waits.iter().cloned().map(DaemonWarning::Wait));
     all.extend(policy::of_view(view).into_iter().map(DaemonWarning::Policy));
-    all.extend(multicast_ignored(view));
     all
 }
 
@@ -285,22 +283,18 @@ pub fn drop_effects_of_removal(all: &mut Vec<DaemonWarning>) {
     }
 }
 
-fn multicast_ignored(view: &View) -> Option<DaemonWarning> {
-    let mut endpoints = view.endpoints.iter();
-    if !endpoints.any(|endpoint| endpoint.has_groups()) {
-        return None;
-    }
-
-    let older = view.lacking(Abilities::MULTICAST);
-    let on: Vec<NodeName> = older.map(|member| member.name.clone()).collect();
-    (!on.is_empty()).then_some(DaemonWarning::MulticastIgnored { on })
-}
-
 /// Warnings for members that are down. `since` returns when the member with this name went down.
 pub fn hosts_down(view: &View, since: impl Fn(&str) -> Option<u64>) -> Vec<DaemonWarning> {
     let down = view.members.iter();
     let down = down.filter(|member| member.liveness == Liveness::Down);
     down.map(|member| {
+        if view.is_too_old(&member.id) {
+            return DaemonWarning::TooOld {
+                node: unique_name(view, member),
+                needed: view.level.to_string(),
+            };
+        }
+
         let away = view.away.iter().map(|away| &away.endpoint);
         let workloads = away.filter(|e| e.node == member.id && e.is_workload());
         DaemonWarning::HostDown {
@@ -325,6 +319,7 @@ fn cut_off(view: &View) -> Option<DaemonWarning> {
     }
 
     let others = view.members.iter().filter(|member| member.id != view.me);
+    let others = others.filter(|member| !view.is_too_old(&member.id));
     let (down, known): (Vec<&Member>, Vec<&Member>) =
         others.partition(|member| member.liveness == Liveness::Down);
     (known.is_empty() && down.len() > 1).then_some(DaemonWarning::CutOff { nodes: down.len() })
@@ -422,14 +417,11 @@ impl Display for DaemonWarning {
                  now: {SAVE_NODE}",
                 file.display()
             ),
-            DaemonWarning::MulticastIgnored { on } => write!(
+            DaemonWarning::TooOld { node, needed } => write!(
                 f,
-                "containers on {} get no multicast packets, because weft there is too old; \
-                 upgrade it",
-                on.iter()
-                    .map(NodeName::as_str)
-                    .collect::<Vec<_>>()
-                    .join(", ")
+                "{node} has a weft before {needed}, and is cut off. To upgrade it without a loss, \
+                 {UPGRADE_STOPPED}. If it will never return: {}",
+                command!("weft node rm {}", node)
             ),
             DaemonWarning::MulticastExceeded {
                 container,
@@ -453,8 +445,8 @@ impl Display for DaemonWarning {
             DaemonWarning::CutOff { nodes } => write!(
                 f,
                 "none of the {nodes} other nodes answers, so this host itself is probably cut \
-                 off: check its cable, addresses and \
-                routes (ip address, ip route)"
+                 off: check its cable, addresses and routes (ip address, ip route). If the hosts have \
+                 new addresses, repeat weft up --on"
             ),
             DaemonWarning::NoAdministrator => f.write_str(
                 "the cluster has no administrator, so nobody can invite or remove hosts; containers \
@@ -637,7 +629,9 @@ fn plain(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use weft_kernel::{AddressOverlap, Part, Refused};
-    use weft_model::objects::{NetworkView, PublishConflict, ServicePort, ServiceSpec};
+    use weft_model::objects::{
+        ClosedAt, NetworkView, Obstacle, Program, ServicePort, ServiceSpec, Span,
+    };
     use weft_model::{AddressPlan, ClusterId, Label};
 
     use super::*;
@@ -768,15 +762,12 @@ mod tests {
         let service = ServiceSpec::new(label("web"), vec![port]);
         let mut view = view();
         view.services.push(service.at([10, 47, 0, 2].into()).into());
-        let conflict = |port| PublishConflict {
-            node: view.me,
-            proto: Proto::Tcp,
-            port,
-            owner: "nginx\u{1b} (pid 8)".to_owned(),
+        let conflict = |port| {
+            let name = "nginx\u{1b}".to_owned();
+            let obstacle = Obstacle::Program(Program { name, pid: 8 });
+            ClosedPorts::new(Span::new(Proto::Tcp, port, 1), ClosedAt::All, obstacle)
         };
-        view.closed_ports = [8443, 9000]
-            .map(|port| (view.me, conflict(port).decode()))
-            .into();
+        view.closed_ports = [8443, 9000].map(|port| (view.me, conflict(port))).into();
         let all = causes(&view, &[], Vec::new(), Vec::new());
         let [warning] = all.as_slice() else {
             panic!("{all:?}")

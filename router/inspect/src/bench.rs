@@ -32,7 +32,7 @@ use weft_model::diagnostics::Question;
 use weft_model::diagnostics::bench::{
     Bench, BenchRequest, DEFAULT_SECONDS, FarEnd, MAX_SECONDS, Progress, Served,
 };
-use weft_model::objects::{Abilities, Liveness};
+use weft_model::objects::Liveness;
 use weft_model::view::{View, node_name};
 use weft_model::{ErrorKind, NodeId, command, refers_to_node};
 
@@ -209,12 +209,6 @@ impl Bencher {
                 command!("weft path {}", name)
             );
             return Err(unavailable(text));
-        }
-        let member = view.members.iter().find(|m| m.id.short() == row.node);
-        if !member.is_some_and(|member| view.understands(&member.id, Abilities::DIAGNOSTICS)) {
-            return Err(unavailable(format!(
-                "an older weft runs on {name}, which does not support this; upgrade it first"
-            )));
         }
         Ok(row)
     }

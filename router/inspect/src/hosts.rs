@@ -11,7 +11,7 @@ use weft_host::core_thread::Core;
 use weft_host::members::MAX_CONCURRENT;
 use weft_model::control::{Severity, Status, Warning};
 use weft_model::diagnostics::{MAX_DIAGNOSTICS, Question, StatusPart};
-use weft_model::objects::{Abilities, Liveness};
+use weft_model::objects::Liveness;
 use weft_model::shell::is_harmless;
 use weft_model::text::{clean, plain};
 use weft_model::view::View;
@@ -43,10 +43,10 @@ pub struct HostStatus {
 #[serde(rename_all = "kebab-case")]
 pub enum HostState {
     Down,
+    TooOld,
     NoAnswer,
     Error,
     Warning,
-    TooOld,
     Ok,
 }
 
@@ -93,10 +93,10 @@ pub async fn collect(core: &Core, view: &View, own: &Status) -> Vec<HostStatus> 
         if host.me {
             host.version = Some(own.version.clone());
             host.set_warnings(own.warning_details.clone());
+        } else if view.is_too_old(&id) {
+            host.state = HostState::TooOld;
         } else if member.liveness == Liveness::Down {
             host.state = HostState::Down;
-        } else if !view.understands(&id, Abilities::STATUS) {
-            host.state = HostState::TooOld;
         } else {
             others.push((id, host));
             continue;

@@ -38,7 +38,6 @@ use weft_host::external::Externals;
 use weft_host::packets::Packets;
 use weft_host::policy::commands::resolve;
 use weft_host::policy::routes;
-use weft_host::publish::called;
 use weft_host::publish::relays::Relays;
 use weft_host::reconcile::thread::Kernel;
 use weft_host::rows;
@@ -46,11 +45,9 @@ use weft_host::warning::to_warning;
 use weft_kernel::{Host, WeftNetns};
 use weft_kubernetes::Controller;
 use weft_model::control::PeerRow;
-use weft_model::diagnostics::{
-    Observations, PathCheck, PathRole, Question as Asked, Step, Why, WhyRequest,
-};
+use weft_model::diagnostics::{Observations, PathCheck, Question as Asked, Step, Why, WhyRequest};
 use weft_model::explain::Facts;
-use weft_model::objects::{Abilities, Domain, Liveness, Published};
+use weft_model::objects::{Domain, Liveness};
 use weft_model::reach::Traffic;
 use weft_model::shell::is_harmless;
 use weft_model::text::clean;
@@ -316,13 +313,8 @@ fn concerns_port(step: &Step, traffic: Traffic) -> bool {
         Proto::Tcp => "relays-full",
         Proto::Udp => "udp-clients-full",
     };
-    match &step.subject {
-        Some(subject) => step.fault.as_deref() == Some(code) && subject.name.parse() == Ok(port),
-        // Hosts before 0.6.0 send only a text.
-        None => step
-            .text
-            .contains(&called(Published::one(proto, None, port))),
-    }
+    let subject = step.subject.as_ref();
+    step.fault.as_deref() == Some(code) && subject.is_some_and(|it| it.name.parse() == Ok(port))
 }
 
 /// Has a host examine its end of the path. A host that can't is reported as a step.
@@ -333,27 +325,12 @@ async fn run(tracer: Tracer, view: Arc<View>, query: Query) -> Observations {
     let seen = if node == view.me {
         let seen = check::run(&tracer, check, Origin::Own).await;
         seen.map_err(|error| error.to_string())
-    } else if view.understands(&node, Abilities::DIAGNOSTICS) {
+    } else {
         let question = Asked::CheckPath(check);
         let answer = tracer.core.ask_with_retry(node, &question).await;
         answer
             .map(|seen| checked(seen, &host))
             .map_err(|error| error.to_string())
-    } else {
-        let step = match &check.part {
-            PathRole::Begins { .. } => {
-                let place = host.clone();
-                Fault::NotTried { host }.at(Stage::Probe, place)
-            }
-            PathRole::Answers { .. } | PathRole::Passes => {
-                let text = "an older weft runs there, which can't be queried";
-                Stage::Listener.fine(host, text)
-            }
-        };
-        return Observations {
-            steps: vec![step],
-            rtt_micros: None,
-        };
     };
 
     seen.unwrap_or_else(|why| Observations {

@@ -198,8 +198,6 @@ impl UnreadyHosts {
 pub struct ProjectVips {
     pub services: Vec<ServiceSpec>,
     pub may_publish: bool,
-    /// Hosts whose containers get the replicas' addresses instead.
-    pub older_hosts: Vec<Label>,
 }
 
 /// Request to take a project on this host back to bridges.
@@ -305,7 +303,6 @@ pub struct ProjectState {
     /// The cluster has other members.
     pub has_other_hosts: bool,
     pub services: Vec<ServiceOnHost>,
-    /// `None` from a daemon before 0.6.0.
     #[serde(default)]
     pub homes: Option<HomesState>,
 }

@@ -68,9 +68,6 @@ pub struct TokenRequest {
 pub struct TokenReply {
     /// Text for `weft up --join`.
     pub token: String,
-    /// Why the invitation's restrictions are not fully enforced.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
     /// Why a host in another network may reach no address in it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
@@ -170,9 +167,15 @@ pub struct Status {
     /// DNS queries by result.
     #[serde(default)]
     pub questions: DnsCounters,
-    /// Members with an older weft. Features that all members must support wait for them.
+    /// Members with an older weft, or that have never started. This version's level waits for them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub held_back_by: Vec<Label>,
+    /// Those of them that are too old for the cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub too_old: Vec<Label>,
+    /// The cluster's data needs this version, so that its hosts can't go back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub converted: bool,
     /// Answers that the node still waits for after its start; absent once it is ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub starting: Option<Starting>,
@@ -314,9 +317,12 @@ pub struct PeerRow {
     pub rtt_ms: Option<f64>,
     /// Age of the session's keys in seconds.
     pub handshake_age_secs: Option<f64>,
-    /// Whether these keys also depend on an ML-KEM exchange; absent without a session.
+    /// True, because all keys depend on an ML-KEM exchange; absent without a session.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub post_quantum: Option<bool>,
+    /// The peer gets no session because of its version.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub too_old: bool,
     /// The peer is alive, and has no session only because nothing needs one, as in a large cluster.
     #[serde(default)]
     pub idle: bool,

@@ -326,9 +326,9 @@ fn refused(
         note = (found != own).then(|| {
             format!("{own}/{name} does not run; for another project's, write: PROJECT/{name}")
         });
-        rule.to.at = within_project(view, rule.to.at, Some(own));
+        rule.to.at = within_project(rule.to.at, Some(own));
         if matches!(rule.from, Selector::Name(_)) {
-            rule.from = within_project(view, rule.from, Some(own));
+            rule.from = within_project(rule.from, Some(own));
         }
     }
     rule.from = in_common_project(view, rule.from);

@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::admissions::declared_clients;
 use crate::objects::{
-    ALLOW_FROM_LABEL, Abilities, CHECK_LABEL, Check, CheckError, Details, Endpoint,
-    FULL_NAMES_LABEL, LOCAL_PORTS_LABEL, Labels, MAX_WEIGHT, POD_LABEL, PORTS_LABEL, PUBLISH_LABEL,
-    PortError, QualifiedName, REPLICATED_LABEL, RuleError, SCHEDULER_LABEL, SERVICE_LABEL,
-    SHARE_MOUNTS_LABEL, SLOW_START_LABEL, Scheduling, SchedulingError, Selector, WEFT_PREFIX,
-    WEIGHT_LABEL, common_labels, is_declared, parse_slow_start, read_allow_from,
-    read_declared_ports,
+    ALLOW_FROM_LABEL, CHECK_LABEL, Check, CheckError, Details, Endpoint, FULL_NAMES_LABEL,
+    LOCAL_PORTS_LABEL, Labels, MAX_WEIGHT, POD_LABEL, PORTS_LABEL, PUBLISH_LABEL, PortError,
+    QualifiedName, REPLICATED_LABEL, RuleError, SCHEDULER_LABEL, SERVICE_LABEL, SHARE_MOUNTS_LABEL,
+    SLOW_START_LABEL, Scheduling, SchedulingError, Selector, WEFT_PREFIX, WEIGHT_LABEL,
+    common_labels, is_declared, parse_slow_start, read_allow_from, read_declared_ports,
 };
 use crate::view::View;
 use crate::{Label, NameError, ServiceName, command};
@@ -45,8 +44,6 @@ enum NoEffect {
     NotBalanced,
     #[error("the service or a newer replica has another setting")]
     Overruled,
-    #[error("weft is too old for it on {0}; it works on the other hosts")]
-    OlderHosts(String),
     #[error("the container has no port to check; name one in the label weft.ports")]
     CheckWithoutPort,
     #[error("this host may not publish services or ports")]
@@ -271,15 +268,6 @@ impl Labelled<'_> {
         require(
             in_force.any(|one| label.or(one) == one),
             NoEffect::Overruled,
-        )?;
-
-        let older: Vec<&str> = view
-            .lacking(Abilities::SCHEDULERS)
-            .map(|member| member.name.as_str())
-            .collect();
-        require(
-            older.is_empty() || !label.needs_support(),
-            NoEffect::OlderHosts(older.join(", ")),
         )
     }
 

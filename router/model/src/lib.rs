@@ -44,6 +44,7 @@ pub mod service_map;
 pub mod shared_names;
 pub mod shell;
 pub mod sorted_diff;
+pub mod succession;
 pub mod suggestions;
 pub mod tap;
 pub mod text;

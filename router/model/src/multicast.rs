@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::isolation::{Direction, Isolation, Port};
 use crate::layout::container_at;
 use crate::nftables::Family;
-use crate::objects::{Abilities, Endpoint, PolicyMode, Role, is_group};
+use crate::objects::{Endpoint, PolicyMode, Role, is_group};
 use crate::reach::{Traffic, admitted};
 use crate::view::View;
 use crate::{AddressPlan, Label, NetworkName};
@@ -88,7 +88,7 @@ pub fn receivers<'a>(
         }
 
         let is_allowed = has_rule || !network.enforces();
-        if is_allowed && view.understands(&other.node, Abilities::MULTICAST) {
+        if is_allowed {
             receivers.reached.push(other);
         }
     }
@@ -174,14 +174,12 @@ mod tests {
     use crate::{ClusterId, EndpointId, NodeId, Proto};
 
     const ME: NodeId = NodeId([1; 32]);
-    const OLDER: NodeId = NodeId([2; 32]);
     const MDNS: Traffic = Traffic::Port(Proto::Udp, 5353);
 
     fn view() -> View {
         let cluster = ClusterId([1; 16]);
         let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &cluster).unwrap();
         let mut view = View::empty(ME, cluster, plan);
-        view.abilities.insert(ME, Abilities::OURS);
         let network = |name: &str, net: &str| {
             NetworkView::new(Label::parse(name).unwrap(), net.parse().unwrap())
         };
@@ -194,7 +192,6 @@ mod tests {
             ("joined", "default", ME, "224.0.0.251"),
             ("other", "default", ME, "239.1.2.3"),
             ("blue", "blue", ME, "224.0.0.251"),
-            ("older", "default", OLDER, "224.0.0.251"),
         ] {
             let number = view.endpoints.len() as u8 + 1;
             let ip = [10, if network == "blue" { 33 } else { 32 }, 0, number].into();

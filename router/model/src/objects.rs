@@ -2,12 +2,9 @@
 //! and its form in answers. This module has what they share: kinds of records, keys, and values,
 //! which consist of a version byte and bincode.
 //!
-//! Before a change of an object, check how older versions handle it. A value with an unknown
-//! version, or an unknown variant of an enum, is invisible to them. A longer value is invisible to
-//! the first release, 0.1.0; all later ones read it and ignore the rest. So the records of that
-//! release never change, and new fields go into a companion record, as in [`ServiceExtras`].
+//! New fields are appended to a value, because readers ignore the rest. An unknown version of a
+//! value, or an unknown variant of an enum, makes the object invisible, and so needs a [`Level`].
 
-mod ability;
 mod closed_ports;
 mod conflict;
 mod details;
@@ -21,11 +18,11 @@ mod health;
 mod home;
 mod host_ports;
 mod kind;
+mod level;
 mod limits;
 mod name;
 mod network;
 mod node;
-pub mod older;
 mod policy;
 mod project;
 mod qualified_name;
@@ -40,7 +37,6 @@ mod write_error;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-pub use ability::Abilities;
 pub use closed_ports::*;
 pub use conflict::*;
 pub use details::*;
@@ -54,6 +50,7 @@ pub use health::*;
 pub use home::*;
 pub use host_ports::*;
 pub use kind::{Kind, Scope};
+pub use level::*;
 pub use limits::*;
 pub use name::*;
 pub use network::*;
@@ -194,7 +191,7 @@ impl Object {
             Object::NetworkExtras(n) => label_key(&n.name),
             Object::Rule(rule) => rule.key(),
             Object::RevokedKey(key) => key.0.to_vec(),
-            Object::PublishConflict(c) => conflict_key(c.proto, c.port),
+            Object::PublishConflict(c) => c.key(),
             // Only the last two sets are ever needed.
             Object::Voters(v) => vec![(v.version % 2) as u8],
             Object::Vote(v) => v.subject.0.to_vec(),
@@ -224,11 +221,11 @@ impl Object {
     pub fn encode(&self, lineage: Lineage) -> Vec<u8> {
         let kind = self.kind();
         match self {
-            Object::NodeInfo(v) => versioned(kind, &v.stored()),
+            Object::NodeInfo(v) => [versioned(kind, &v.stored()), v.tail()].concat(),
             Object::Endpoint(v) => versioned(kind, &v.stored()),
             Object::Grant(v) => versioned(kind, v),
             Object::Confirmation(v) => wire::encode(&(Confirmation::VERSION, v)),
-            Object::PublishConflict(v) => versioned(kind, &v.stored()),
+            Object::PublishConflict(v) => versioned(kind, v),
             Object::Voters(v) => versioned(kind, v),
             Object::Vote(v) => versioned(kind, v),
             Object::Sweep(v) => versioned(kind, &v.stored()),
@@ -272,15 +269,15 @@ impl Object {
 
     fn decode_value(kind: Kind, key: &[u8], value: &[u8]) -> Option<(Object, Lineage)> {
         let object = match kind {
-            Kind::NODE_INFO => Object::NodeInfo(NodeInfo::read(read(kind, value)?)),
+            Kind::NODE_INFO => {
+                Object::NodeInfo(NodeInfo::decode(value.strip_prefix(&[kind.version()])?)?)
+            }
             Kind::ENDPOINT => Object::Endpoint(Endpoint::read(read(kind, value)?)),
             Kind::GRANT => match value.strip_prefix(&[Confirmation::VERSION]) {
                 Some(rest) => Object::Confirmation(wire::decode_start(rest).ok()?.0),
                 None => Object::Grant(read(kind, value)?),
             },
-            Kind::PUBLISH_CONFLICT => {
-                Object::PublishConflict(PublishConflict::read(read(kind, value)?))
-            }
+            Kind::PUBLISH_CONFLICT => Object::PublishConflict(read(kind, value)?),
             Kind::VOTERS => Object::Voters(read(kind, value)?),
             Kind::VOTE => Object::Vote(read(kind, value)?),
             Kind::SWEEP => Object::Sweep(Sweep::read(&read(kind, value)?)?),

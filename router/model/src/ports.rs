@@ -20,7 +20,6 @@ mod exposure;
 mod facts;
 mod ranking;
 mod records;
-mod released;
 pub mod rows;
 mod starts;
 mod table;
@@ -29,7 +28,7 @@ pub use admission::{Rejection, admit, in_use, newcomer};
 pub use assign::assign;
 pub use claims::{Claim, Claimant, claims};
 pub use exposure::{Exposure, ExposureRequest, exposures};
-pub use facts::{HostFacts, Precedence, forbidden};
+pub use facts::{HostFacts, forbidden};
 pub use starts::Starts;
 pub use table::{PortTable, Refusal, Refused, published_at};
 

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use crate::NodeName;
 use crate::claims;
 use crate::objects::{
-    Abilities, BoundName, Domain, Endpoint, Guest, MAX_LABEL_PART, OpenPort, POD_NAMESPACE_LABEL,
+    BoundName, Domain, Endpoint, Guest, MAX_LABEL_PART, OpenPort, POD_NAMESPACE_LABEL,
     PROJECT_LABEL, Role, Rule, Selector, Servers, Service, Span, default_network,
 };
 use crate::outside::named_addresses;
@@ -316,13 +316,13 @@ pub fn selector_of(view: &View, container: &Endpoint) -> Selector {
         (shared, std::cmp::Reverse(name.to_string().len()))
     });
     let shared = shared.unwrap_or_else(|| Selector::Network(container.network.clone()));
-    within_project(view, shared, container.project())
+    within_project(shared, container.project())
 }
 
 /// Selects the backends of a service.
 pub fn service_selector(view: &View, service: &Service) -> Selector {
     let name = Selector::Name(service.spec.name.clone().into());
-    within_project(view, name, common_project(&view.selected(service)))
+    within_project(name, common_project(&view.selected(service)))
 }
 
 /// Turns `web` into `shop/web` if all containers of that name belong to this project.
@@ -331,7 +331,7 @@ pub(crate) fn in_common_project(view: &View, selector: Selector) -> Selector {
         Selector::Name(_) => common_project(&view.containers_of(&selector)),
         _ => None,
     };
-    within_project(view, selector, project)
+    within_project(selector, project)
 }
 
 pub(crate) fn common_project<'a>(containers: &[&'a Endpoint]) -> Option<&'a str> {
@@ -340,17 +340,10 @@ pub(crate) fn common_project<'a>(containers: &[&'a Endpoint]) -> Option<&'a str>
 }
 
 /// Adds the Compose project as a condition, because another project may get the same name later.
-pub(crate) fn within_project(view: &View, selector: Selector, project: Option<&str>) -> Selector {
+pub(crate) fn within_project(selector: Selector, project: Option<&str>) -> Selector {
     let Some(project) = project else {
         return selector;
     };
-    // Beside a host with 0.3.0, rules with several conditions are refused.
-    let is_own = |one: &&Endpoint| one.project() == Some(project);
-    if !view.all_understand(Abilities::EXTENDED_POLICY)
-        && view.containers_of(&selector).iter().all(is_own)
-    {
-        return selector;
-    }
     format!("{selector},{PROJECT_LABEL}={project}")
         .parse()
         .unwrap_or(selector)

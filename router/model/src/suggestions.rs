@@ -12,7 +12,7 @@ pub fn qualify(view: &View, row: &mut UnmatchedRow) {
         if matches!(end, Selector::Name(_)) {
             let mut containers = view.containers_of(end);
             containers.retain(|e| row.networks.contains(&e.network));
-            *end = within_project(view, end.clone(), common_project(&containers));
+            *end = within_project(end.clone(), common_project(&containers));
         }
     }
 }

@@ -19,11 +19,11 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use crate::carrier::{Carrier, VxlanPeer, VxlanView, Why};
-use crate::objects::{
-    Abilities, Kind, PortReservation, ProjectFile, ProjectHomes, ProjectPart, PublicKey,
-};
 use crate::objects::{ClosedPorts, services_of_containers, unrecorded_services};
 use crate::objects::{Endpoint, ManualName, Member, NetworkView, Rule, Service};
+use crate::objects::{
+    Kind, Level, PortReservation, ProjectFile, ProjectHomes, ProjectPart, PublicKey,
+};
 use crate::path::{Path, PathInfo};
 use crate::public::is_public;
 use crate::sorted_diff::{Change, differing};
@@ -133,8 +133,10 @@ pub struct View {
     pub vxlan: Option<VxlanView>,
     /// How each member was admitted.
     pub admissions: BTreeMap<NodeId, Admitted>,
-    /// Abilities of each member, as far as it has announced them.
-    pub abilities: BTreeMap<NodeId, Abilities>,
+    /// The highest level that the cluster has started.
+    pub level: Level,
+    /// Members with a lower level than this host, or `None` for an unknown one.
+    pub behind: BTreeMap<NodeId, Option<Level>>,
     /// Warnings about wrong clocks.
     pub clocks: Vec<ClusterWarning>,
     /// Warnings that this host is overloaded, or that peers don't receive its packets.
@@ -221,7 +223,8 @@ impl View {
             blocked: Vec::new(),
             vxlan: None,
             admissions: BTreeMap::new(),
-            abilities: BTreeMap::new(),
+            level: Level::PREVIOUS,
+            behind: BTreeMap::new(),
             clocks: Vec::new(),
             strains: Vec::new(),
             waits: Vec::new(),
@@ -259,7 +262,6 @@ impl View {
             && self.container_ports == before.container_ports
             && self.unrouted_ports == before.unrouted_ports
             && self.reservations == before.reservations
-            && self.abilities == before.abilities
             && self.declaring().eq(before.declaring())
     }
 
@@ -307,15 +309,10 @@ impl View {
         parts.filter(move |(_, part)| part.project == project)
     }
 
-    /// Whether all members announce these abilities. Until then no node may use them.
-    pub fn all_understand(&self, wanted: Abilities) -> bool {
-        self.lacking(wanted).next().is_none()
-    }
-
-    /// Members without these abilities.
-    pub fn lacking(&self, wanted: Abilities) -> impl Iterator<Item = &Member> {
-        let members = self.members.iter();
-        members.filter(move |member| !self.understands(&member.id, wanted))
+    /// Whether a member gets no sessions because of its version.
+    pub fn is_too_old(&self, node: &NodeId) -> bool {
+        let level = self.behind.get(node).copied().flatten();
+        level.is_some_and(|level| level < self.level)
     }
 
     /// Whether this member may change services, networks, names and policies, and publish ports.
@@ -323,12 +320,6 @@ impl View {
         self.admissions
             .get(node)
             .is_some_and(|host| host.may_publish)
-    }
-
-    /// Whether this member has these abilities.
-    pub fn understands(&self, node: &NodeId, wanted: Abilities) -> bool {
-        let known = self.abilities.get(node).copied();
-        known.unwrap_or_default().has(wanted)
     }
 
     pub fn service(&self, name: &str) -> Option<&Arc<Service>> {

@@ -31,14 +31,6 @@ pub enum Wait {
         /// How many of them must return, or be declared destroyed.
         needed: usize,
     },
-    /// This host keeps the records of removed objects, because older members can't delete them.
-    /// `silent` lists the older members that are down, and `older` the ones that are up.
-    CleanupWaits {
-        #[serde(serialize_with = "names")]
-        silent: Vec<Node>,
-        #[serde(serialize_with = "names")]
-        older: Vec<Node>,
-    },
     /// Endpoints of this host have lost their addresses to another host, and have no new ones yet.
     AddressesMissing {
         network: NetworkName,
@@ -53,7 +45,6 @@ impl Wait {
     pub fn hosts_to_remove(&self) -> &[Node] {
         match self {
             Wait::VotersMissing { silent, needed, .. } => &silent[..silent.len().min(*needed)],
-            Wait::CleanupWaits { silent, .. } => silent,
             Wait::RemovalPending(_)
             | Wait::RestoreUnconfirmed
             | Wait::AddressesMissing { .. }
@@ -101,23 +92,6 @@ impl fmt::Display for Wait {
                 list(silent),
                 self.removals()
             ),
-            Wait::CleanupWaits { silent, older } => {
-                f.write_str(
-                    "removed services, rules and names still take up room in this host's records",
-                )?;
-                if !older.is_empty() {
-                    write!(f, ". Upgrade weft on {}", list(older))?;
-                }
-                if !silent.is_empty() {
-                    let hosts = list(silent);
-                    let commands = self.removals();
-                    write!(
-                        f,
-                        ". Start and upgrade {hosts}, or if they will never return: {commands}"
-                    )?;
-                }
-                Ok(())
-            }
             Wait::AddressesMissing { network, endpoints } => write!(
                 f,
                 "{endpoints} of this host's containers can't be reached: another host has taken \
@@ -139,7 +113,7 @@ impl Classified for Wait {
                 Class::ERROR.about(SubjectKind::Network, network)
             }
             Self::RestoreUnconfirmed => Class::ERROR,
-            Self::VotersMissing { .. } | Self::CleanupWaits { .. } => Class::WARNING,
+            Self::VotersMissing { .. } => Class::WARNING,
             Self::RemovalPending(removal) => Class::WARNING.about(SubjectKind::Node, &removal.node),
             Self::LimitNear(_) => Class::WARNING,
         }
@@ -160,7 +134,7 @@ impl Classified for Wait {
 pub enum Limit {
     Records,
     RecordBytes,
-    /// Records of the kinds that the first release does not know.
+    /// Records of the kinds from 11 on.
     PolicyBytes,
     RosterBytes,
     RosterRecords,

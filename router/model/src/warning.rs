@@ -38,10 +38,6 @@ pub enum ClusterWarning {
     GrantsUnconfirmed { node: Node },
     /// A node has signed another key for sessions than its admission has.
     KeyMismatch { node: Node },
-    /// An older worker resolves a conflict of grants differently.
-    OwnersDiffer { node: Node },
-    /// An older member takes a removed node for a member.
-    MembersDiffer { node: Node },
     /// This host has replaced the cluster's secret without a command.
     SecretReplaced,
     /// This host has no number left for another peer.
@@ -241,7 +237,6 @@ impl Classified for ClusterWarning {
             Self::CloneOfThisNode { node }
             | Self::CloneWrites { node }
             | Self::KeyMismatch { node }
-            | Self::MembersDiffer { node }
             | Self::ObjectsLost { node, .. }
             | Self::PeerDeaf { node } => Class::ERROR.about(SubjectKind::Node, node),
             Self::RosterForked { .. }
@@ -258,7 +253,6 @@ impl Classified for ClusterWarning {
             Self::PacketLoss { node, .. } => Class::WARNING.about(SubjectKind::Node, node),
             Self::CloneSuspected { node }
             | Self::GrantsUnconfirmed { node }
-            | Self::OwnersDiffer { node }
             | Self::ClockWrong { node, .. }
             | Self::ClocksDiffer { node, .. } => Class::WARNING.about(SubjectKind::Node, node),
             Self::ServicesParted { service, .. } | Self::ImpossibleVip { service, .. } => {
@@ -334,16 +328,6 @@ impl fmt::Display for ClusterWarning {
                 f,
                 "{node} has signed another key than it was admitted with, so it or the host that \
                  admitted it is compromised; see: weft node ls"
-            ),
-            ClusterWarning::OwnersDiffer { node } => write!(
-                f,
-                "two hosts have claimed the same addresses, and the older weft on {node} routes \
-                 them to the wrong one; upgrade that host"
-            ),
-            ClusterWarning::MembersDiffer { node } => write!(
-                f,
-                "the older weft on {node} takes a removed host for a member; upgrade it to 0.6.0 \
-                 or later"
             ),
             ClusterWarning::SecretReplaced => write!(
                 f,

@@ -75,7 +75,7 @@ struct Stopped {
 }
 
 pub(super) fn export(client: &Client) -> Result<()> {
-    let objects = client.get_recent(&routes::OBJECTS)?;
+    let objects = client.get(&routes::OBJECTS)?;
     let policy = PolicyFile::of(client.get(&routes::POLICY)?);
     show::line(export::text(&objects, &policy).trim_end());
     if let Some(note) = export::omissions(&objects) {
@@ -122,7 +122,7 @@ fn checked_plan(text: &str, args: &ApplyArgs, client: &Client) -> Result<Plan> {
     // A refusal can mean that another run was faster. Then the next plan is shorter.
     let mut refused_length = usize::MAX;
     loop {
-        let objects: Objects = client.get_recent(&routes::OBJECTS)?;
+        let objects: Objects = client.get(&routes::OBJECTS)?;
         let policy: PolicyView = client.get(&routes::POLICY)?;
         let plan = Plan::new(&file, &objects, &PolicyFile::of(policy.clone()), args.prune)?;
 

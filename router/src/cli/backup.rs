@@ -53,12 +53,8 @@ pub(super) fn backup(args: &BackupArgs, client: &Client) -> anyhow::Result<()> {
         "the backup is binary, and contains secrets; give a file, or redirect the output"
     );
 
-    let archive = match client.download(&routes::BACKUP) {
-        Err(error) if error.is_unknown_path() => {
-            bail!("the running daemon is too old for backups; first run: weft restart")
-        }
-        archive => archive?,
-    };
+    let archive = client.download(&routes::BACKUP);
+    let archive = archive.map_err(|error| client.with_remedy(error))?;
     if is_output {
         std::io::stdout().write_all(&archive)?;
     } else {

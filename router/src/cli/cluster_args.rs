@@ -126,6 +126,24 @@ pub(crate) enum NodeCommand {
     Rm(NodeRmArgs),
     /// Replace the secret that all nodes of the cluster share
     Rekey(NodeRekeyArgs),
+    /// Switch on the features of this version without waiting for hosts that are down
+    LeaveBehind(NodeLeaveBehindArgs),
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Some features wait until all hosts have the same version. This ends the wait. A host that was left
+behind keeps its data, but is cut off until you upgrade it. No host can go back to the previous
+version afterwards.
+
+Examples:
+  weft node leave-behind h3 h4   both are off, and are the last hosts with the previous version")]
+pub(crate) struct NodeLeaveBehindArgs {
+    /// Names or ids of all hosts that `weft status` lists under "older weft"
+    #[arg(value_name = "NODE", required = true)]
+    pub(crate) nodes: Vec<String>,
+    #[command(flatten)]
+    pub(crate) json: JsonFlag,
 }
 
 #[derive(Debug, Args)]

@@ -12,9 +12,9 @@ use weft_host::system::lookup;
 use weft_host::warning::stack::StackWarning;
 use weft_model::control::{PeerRow, Status};
 use weft_model::objects::{
-    AttachRequest, Attached, Check, CheckRequest, DetachRequest, Detached, EndpointRow,
-    ExternalRequest, MulticastSpec, NameRow, NameSpec, NetworkRow, NetworkSpec, NodeRow,
-    ServiceRow, ServiceSpec, Which, default_network,
+    AttachRequest, Attached, CheckRequest, DetachRequest, Detached, EndpointRow, ExternalRequest,
+    MulticastSpec, NameRow, NameSpec, NetworkRow, NetworkSpec, NodeRow, ServiceRow, ServiceSpec,
+    Which, default_network,
 };
 use weft_model::{EndpointId, Label, ServiceName, command, refers_to_node};
 
@@ -177,6 +177,7 @@ fn ask(command: Command, client: &Client) -> anyhow::Result<()> {
         }
         Command::Node(NodeCommand::Drain(args)) => drain::node(args, client),
         Command::Node(NodeCommand::Rm(args)) => members::remove_node(&args, client),
+        Command::Node(NodeCommand::LeaveBehind(args)) => members::leave_behind(&args, client),
         Command::Node(NodeCommand::Rekey(args)) => members::rekey(&args, client),
         Command::Stop(args) => drain::stop(args, client),
         _ => bail!("this command does not speak to the daemon"),
@@ -418,9 +419,7 @@ fn service_command(command: ServiceCommand, client: &Client) -> anyhow::Result<(
             let row: ServiceRow = client.post(&routes::CREATE_SERVICE, &spec)?;
             show::data(args.json.json, &row, show::service);
             print_notes(&row.spec, client);
-            service::note_hashing_hosts(&row);
             service::warn_of_missing_versions(&row, client);
-            note_older_nodes(&spec, client);
         }
         ServiceCommand::Ls(json) => {
             let rows: Vec<ServiceRow> = client.get(&routes::SERVICES)?;
@@ -430,7 +429,6 @@ fn service_command(command: ServiceCommand, client: &Client) -> anyhow::Result<(
             let mut row = find_service(client, &name)?;
             service::add_connections(&mut row, client);
             show::data(json.json, &row, show::service);
-            service::note_hashing_hosts(&row);
         }
         ServiceCommand::Update(args) => {
             let present = find_service(client, &args.name)?;
@@ -438,11 +436,9 @@ fn service_command(command: ServiceCommand, client: &Client) -> anyhow::Result<(
             let row: ServiceRow = client.put(&routes::update_service(&args.name), &next)?;
             show::data(args.json.json, &row, show::service);
             print_notes(&row.spec, client);
-            service::note_hashing_hosts(&row);
             service::warn_of_missing_versions(&row, client);
             service::note_project_scheduling(&row.spec);
             service::note_closed_ports(&present.spec, &args);
-            note_older_nodes(&next, client);
         }
         ServiceCommand::Drain(args) => drain::service(args, client)?,
         ServiceCommand::Rm { name } => client.delete(&routes::remove_service(&name))?,
@@ -475,30 +471,7 @@ fn print_notes(service: &ServiceSpec, client: &Client) {
     }
 }
 
-/// Notes which settings nodes with an older weft ignore.
-fn note_older_nodes(spec: &ServiceSpec, client: &Client) {
-    let described = spec.description.as_deref().is_some_and(|d| !d.is_empty());
-    let checked = spec.health.as_ref().is_some_and(|h| h.check != Check::None);
-    let what = match (checked, described) {
-        (true, _) => "the health check is ignored",
-        (false, true) => "the description is not shown",
-        (false, false) => return,
-    };
-
-    // The service is created already, so a failure here is not the command's.
-    let status = client.get(&routes::STATUS).ok();
-    let older = status.map(|status| status.held_back_by).unwrap_or_default();
-    if !older.is_empty() {
-        let names: Vec<&str> = older.iter().map(Label::as_str).collect();
-        eprintln!(
-            "weft: note: {what} on {} until weft is upgraded there",
-            names.join(", ")
-        );
-    }
-}
-
 fn find_service(client: &Client, name: &ServiceName) -> anyhow::Result<ServiceRow> {
-    // An older daemon ignores the filter.
     let rows: Vec<ServiceRow> = client.get(&routes::services_called(name))?;
     rows.into_iter()
         .find(|row| row.spec.name == *name)

@@ -251,7 +251,7 @@ impl Target {
 
     fn settings(&self) -> Result<Vec<Setting>> {
         match self.status {
-            Some(_) => self.client.get_recent(&routes::CONFIG),
+            Some(_) => Ok(self.client.get(&routes::CONFIG)?),
             None => Ok(settings::in_force(
                 &self.next_config()?,
                 &settings::variables()?,

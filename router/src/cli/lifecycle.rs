@@ -15,7 +15,7 @@ use weft_host::config::{self, FileConfig, Options, Token, UpConfig, kernel_hostn
 use weft_inspect::hosts::{HostState, HostStatus};
 use weft_model::control::{FindRequest, Status, Via, Warning};
 use weft_model::objects::{EndpointKind, EndpointRow, NodeRow};
-use weft_model::{ErrorKind, Proto, command};
+use weft_model::{Proto, command, succession};
 
 use super::environment::{Environment, need_root};
 use super::{DownArgs, RestartArgs, UpArgs, hidden_token, next_start, option_notes};
@@ -206,20 +206,11 @@ fn is_for_another_cluster(
             }
             Ok(is_other)
         }
-        Err(ClientError::Remote(error)) if is_other => {
-            let why = match error.kind {
-                ErrorKind::NotFound => "is run here by an older daemon (first run: weft restart)",
-                _ => &error.error,
-            };
-            Err(weft_daemon::other_cluster(&status.cluster, &cluster, why))
-        }
-        Err(error) if error.is_unknown_path() => {
-            eprintln!(
-                "weft: note: the running daemon is older than this program and can't read \
-                 addresses from an invitation; first run: weft restart"
-            );
-            Ok(false)
-        }
+        Err(ClientError::Remote(error)) if is_other => Err(weft_daemon::other_cluster(
+            &status.cluster,
+            &cluster,
+            &error.error,
+        )),
         Err(error) => Err(client.with_remedy(error)),
     }
 }
@@ -327,6 +318,7 @@ fn with_new_flags(
 pub(super) fn restart(args: &RestartArgs, environment: &Environment) -> anyhow::Result<()> {
     need_root("weft restart")?;
     let client = environment.client()?;
+    check_succession(&client.get(&routes::STATUS)?)?;
     let mut current: Options = client.get(&routes::GIVEN_OPTIONS)?;
     current.run_dir = Some(environment.run_dir()?);
     let file = FileConfig::load(environment.file_flag.as_deref().or(current.file.as_deref()))?;
@@ -348,6 +340,14 @@ pub(super) fn restart(args: &RestartArgs, environment: &Environment) -> anyhow::
     show::up(&summary, args.json.json);
     option_notes::unapplied(&client);
     Ok(())
+}
+
+/// Fails if this program would be cut off from members that the running daemon works with.
+fn check_succession(status: &Status) -> anyhow::Result<()> {
+    match succession::obstacle(&status.version, &status.held_back_by) {
+        Some(why) => bail!("the running daemon continues, because {why}"),
+        None => Ok(()),
+    }
 }
 
 /// Fails if only the program or user that started the daemon can restart it.
@@ -392,7 +392,7 @@ pub(super) fn check_restart(next: &UpConfig, status: &Status) -> anyhow::Result<
 
 /// Warns if the next daemon takes a published port for its tunnels, and asks in a terminal.
 pub(super) fn confirm_ports(client: &Client, next: &UpConfig) -> anyhow::Result<()> {
-    // A restart must work also if the daemon is too old or too damaged to answer.
+    // A restart must work also if the daemon is too damaged to answer.
     let Ok(published) = client.get(&routes::LOCAL_PORTS) else {
         return Ok(());
     };
@@ -417,6 +417,7 @@ pub(super) fn replace_daemon(
     config: UpConfig,
     status: &Status,
 ) -> anyhow::Result<Summary> {
+    check_succession(status)?;
     if !service::runs(status.pid) {
         return hand_over(client, config);
     }
@@ -690,7 +691,6 @@ fn reason_to_stay(client: &Client, status: &Status) -> Option<&'static str> {
     }
 
     for _ in 0..STATUS_ATTEMPTS {
-        // A daemon before 0.6.0 can't ask the others.
         let mut others: Vec<HostStatus> = client.get(&routes::CLUSTER_STATUS).ok()?;
         others.retain(|host| !host.me);
         if others.iter().flat_map(|h| &h.warnings).any(reports_copy) {

@@ -6,11 +6,13 @@ use anyhow::Context;
 use weft_client::{Client, Empty, routes};
 use weft_host::config::via;
 use weft_model::command;
-use weft_model::control::{CallRequest, Status, TokenReply, TokenRequest};
-use weft_model::objects::{AfterTheft, Liveness, NodeRow, Rekeying, RemoveRequest, Removed};
+use weft_model::control::{CallRequest, TokenReply, TokenRequest};
+use weft_model::objects::{
+    AfterTheft, LevelRequest, Liveness, NodeRow, Rekeying, RemoveRequest, Removed, UPGRADE_STOPPED,
+};
 use weft_model::refers_to_node;
 
-use super::{NodeRekeyArgs, NodeRmArgs, TokenArgs};
+use super::{NodeLeaveBehindArgs, NodeRekeyArgs, NodeRmArgs, TokenArgs};
 use crate::consent::confirm;
 use crate::show;
 
@@ -49,14 +51,6 @@ pub(super) fn invite(args: &TokenArgs, client: &Client) -> anyhow::Result<()> {
              invite and remove all hosts; for hosts that only run containers add: --worker"
         );
     }
-    for warning in &reply.warnings {
-        eprintln!("warning: {warning}");
-    }
-    if (request.no_invite || request.no_publish)
-        && let Some(older) = older_daemon(client)
-    {
-        eprintln!("warning: a compromised host can get around these restrictions: {older}");
-    }
     Ok(())
 }
 
@@ -75,12 +69,6 @@ fn called_addresses(texts: &[String], client: &Client) -> anyhow::Result<Vec<Soc
 }
 
 pub(super) fn remove_node(args: &NodeRmArgs, client: &Client) -> anyhow::Result<()> {
-    if args.stolen
-        && let Some(older) = older_daemon(client)
-    {
-        anyhow::bail!("nothing was removed, because --stolen needs weft 0.6.0: {older}");
-    }
-
     if !args.cancel {
         confirm_removal(args, client)?;
     }
@@ -138,11 +126,16 @@ fn confirm_removal(args: &NodeRmArgs, client: &Client) -> anyhow::Result<()> {
         return confirm(&format!("Remove {name}?"), args.yes);
     }
 
-    let Some(NodeRow { name, .. }) = meant.find(|row| row.liveness != Liveness::Down) else {
+    let may_run = |row: &&NodeRow| row.liveness != Liveness::Down || row.too_old;
+    let Some(NodeRow { name, too_old, .. }) = meant.find(may_run) else {
         return Ok(());
     };
+    let state = match too_old {
+        true => "may be running, with a weft that is too old",
+        false => "is running",
+    };
     let question = format!(
-        "{name} is running. Its containers lose their network, and it can return only as a new \
+        "{name} {state}. Its containers lose their network, and it can return only as a new \
          node. Remove it?"
     );
     confirm(&question, args.yes)
@@ -168,9 +161,7 @@ pub(super) fn rekey(args: &NodeRekeyArgs, client: &Client) -> anyhow::Result<()>
     }
 
     eprintln!("note: {NEW_BACKUPS}");
-    if let Some(older) = older_daemon(client) {
-        eprintln!("warning: earlier invitations stay valid while a node is down: {older}");
-    } else if !rekeying.waiting_for.is_empty() {
+    if !rekeying.waiting_for.is_empty() {
         eprintln!(
             "note: the secret is replaced, and earlier invitations are invalid; to watch the rest: \
              weft node rekey --cluster --status"
@@ -179,15 +170,20 @@ pub(super) fn rekey(args: &NodeRekeyArgs, client: &Client) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Describes a daemon before 0.6.0, which keeps running after an upgrade until it is restarted.
-fn older_daemon(client: &Client) -> Option<String> {
-    let Status { version, .. } = client.get(&routes::STATUS).ok()?;
-    let numbers = version
-        .split('.')
-        .map_while(|part| part.parse::<u32>().ok());
-    numbers
-        .lt([0, 6])
-        .then(|| format!("the daemon still runs {version}; run: weft restart, and try again"))
+pub(super) fn leave_behind(args: &NodeLeaveBehindArgs, client: &Client) -> anyhow::Result<()> {
+    let request = LevelRequest {
+        without: args.nodes.clone(),
+    };
+    let answer = client.post(&routes::START_LEVEL, &request);
+    answer.map_err(|error| client.with_remedy(error))?;
+
+    show::data(args.json.json, &request, |request| {
+        format!(
+            "the features of this version are on; when {} returns, {UPGRADE_STOPPED}",
+            request.without.join(" or ")
+        )
+    });
+    Ok(())
 }
 
 fn theft_report(removed: &Removed, left: &AfterTheft) -> String {
@@ -209,14 +205,7 @@ fn theft_report(removed: &Removed, left: &AfterTheft) -> String {
             left.waiting_for.join(", ")
         ));
     }
-    if !left.older.is_empty() {
-        steps.push(format!(
-            "these hosts run a weft before 0.6.0, so the stolen key can undo its removal: \
-             {}\nupgrade or remove them, and run: {}",
-            left.older.join(", "),
-            command!("weft node rm {} --stolen", node)
-        ));
-    } else if !left.sealed {
+    if !left.sealed {
         steps.push(format!(
             "this host could not seal the removal, so a member could pass on the thief's \
              records\nunless {name} has thousands of objects, run again, here or on another host: \
@@ -281,13 +270,6 @@ mod tests {
                     ..safe.clone()
                 },
                 "obey the thief: h4, h5",
-            ),
-            (
-                AfterTheft {
-                    older: hosts(),
-                    ..AfterTheft::default()
-                },
-                "its removal: h4, h5",
             ),
             (
                 AfterTheft::default(),

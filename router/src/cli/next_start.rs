@@ -23,11 +23,7 @@ pub(super) fn flags(client: &Client, current: &Options, status: &Status) -> Resu
         return Ok(current.clone());
     }
 
-    let in_force: Vec<Setting> = match client.get(&routes::CONFIG) {
-        // Versions before 0.6.0 can't tell the sources, so all their options count as the unit's.
-        Err(error) if error.is_unknown_path() => Vec::new(),
-        answer => answer?,
-    };
+    let in_force: Vec<Setting> = client.get(&routes::CONFIG)?;
     let variables = is_reload().then(settings::variables).transpose()?;
     let mut given = of_unit(current, &in_force, variables);
     let state_dir = directory(current.state_dir.clone(), DEFAULT_STATE_DIR)?;

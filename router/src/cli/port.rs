@@ -50,11 +50,7 @@ pub(crate) struct ReleaseArgs {
 pub(super) fn run(command: PortCommand, client: &Client) -> anyhow::Result<()> {
     match command {
         PortCommand::Ls(args) => {
-            show::data(
-                args.json.json,
-                &client.get_recent(&routes::PORTS)?,
-                show::ports,
-            );
+            show::data(args.json.json, &client.get(&routes::PORTS)?, show::ports);
             Ok(())
         }
         PortCommand::Release(args) => release(&args, client),

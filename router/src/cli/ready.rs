@@ -39,10 +39,6 @@ pub(super) fn ready(args: &ReadyArgs, client: &Client) -> ExitCode {
         .unwrap_or_else(|error| match error {
             ClientError::NotRunning(_) => Readiness::no("not-running", error.to_string()),
             ClientError::Starting { .. } => Readiness::no("starting", error.to_string()),
-            _ if error.is_unknown_path() => Readiness::no(
-                "unknown",
-                "the running daemon is too old to tell; run: weft restart",
-            ),
             _ => Readiness::no("not-answering", error.to_string()),
         });
     show::data(args.json.json, &answer, ToString::to_string);

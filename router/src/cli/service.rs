@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, bail};
 use weft_client::{Client, routes};
-use weft_compose::warning::joined;
 use weft_host::external::missing_version;
 use weft_model::control::Warning;
 use weft_model::objects::{
@@ -200,8 +199,7 @@ pub(crate) fn updated(
     Ok(next)
 }
 
-/// Returns `None` for a service that neither has nor gets such settings, because daemons before
-/// 0.7.0 refuse the field.
+/// Returns `None` for a service that neither has nor gets such settings.
 fn updated_scheduling(present: Option<Scheduling>, args: &ServiceUpdateArgs) -> Option<Scheduling> {
     let mut next = args.choice.scheduling().or(present.unwrap_or_default());
     next.scheduler.take_if(|_| args.no_scheduler);
@@ -415,7 +413,7 @@ pub(crate) fn selector(pairs: &[(String, String)]) -> anyhow::Result<BTreeMap<St
 
 /// Points out the selected services that cover several Compose projects by their name.
 pub(super) fn note_shared_names(client: &Client, is_selected: impl Fn(&str) -> bool) {
-    // The change is made already, and older daemons lack the route.
+    // The change is made already.
     let notes: Vec<Warning> = client.get(&routes::SHARED_NAMES).unwrap_or_default();
     for note in notes {
         if note
@@ -425,18 +423,6 @@ pub(super) fn note_shared_names(client: &Client, is_selected: impl Fn(&str) -> b
         {
             eprintln!("weft: note: {}", note.text);
         }
-    }
-}
-
-/// Names the hosts that ignore the scheduler or the slow start.
-pub(super) fn note_hashing_hosts(row: &ServiceRow) {
-    if !row.hashing_hosts.is_empty() {
-        eprintln!(
-            "weft: note: {} is balanced by hash, without a slow start, on {} until weft is \
-             upgraded there",
-            row.spec.name,
-            joined(&row.hashing_hosts)
-        );
     }
 }
 
@@ -453,8 +439,6 @@ pub(super) fn note_project_scheduling(spec: &ServiceSpec) {
 pub(super) fn add_connections(row: &mut ServiceRow, client: &Client) {
     let report: ConnectionReport = match client.get(&routes::backends_of(&row.spec.name)) {
         Ok(report) => report,
-        // Daemons before 0.7.0 don't count.
-        Err(error) if error.is_unknown_path() => return,
         Err(error) => return eprintln!("weft: warning: can't count the connections: {error}"),
     };
 

@@ -33,7 +33,7 @@ struct ClusterDiagnosis {
 
 pub(super) fn status(args: &StatusArgs, client: &Client) -> anyhow::Result<()> {
     if args.cluster {
-        let hosts: Vec<HostStatus> = client.get_recent(&routes::CLUSTER_STATUS)?;
+        let hosts: Vec<HostStatus> = client.get(&routes::CLUSTER_STATUS)?;
         show::data(args.json.json, &hosts, |hosts| text(hosts));
     } else {
         show::data(args.json.json, &client.get(&routes::STATUS)?, show::status);
@@ -49,7 +49,7 @@ pub(super) fn diagnose_cluster(
 ) -> bool {
     // Each of the two can wait for a silent host.
     let (mut own, answer) = std::thread::scope(|scope| {
-        let answer = scope.spawn(|| client.get_recent(&routes::CLUSTER_STATUS));
+        let answer = scope.spawn(|| client.get(&routes::CLUSTER_STATUS));
         (examine(), answer.join().expect("a request does not panic"))
     });
     let mut hosts = answer.unwrap_or_else(|error| {
@@ -106,7 +106,7 @@ fn text(hosts: &[HostStatus]) -> String {
             HostState::NoAnswer => "no answer",
             HostState::Error => "error",
             HostState::Warning => "warning",
-            HostState::TooOld => "too old to tell",
+            HostState::TooOld => "too old",
             HostState::Ok => "ok",
         };
         let count = host.warnings.len().saturating_add(host.omitted);
@@ -142,10 +142,7 @@ fn text(hosts: &[HostStatus]) -> String {
         text.extend(remedy.map(|command| format!("\n    {command}")));
     }
 
-    for host in hosts
-        .iter()
-        .filter(|host| host.omitted > 0 || host.state == HostState::TooOld)
-    {
+    for host in hosts.iter().filter(|host| host.omitted > 0) {
         text += &format!(
             "\nfor all warnings of {}: {}",
             host.name,

@@ -58,7 +58,7 @@ impl<'a> Claimant<'a> {
                 self.print(&plan, &state);
                 return Ok((plan, state));
             }
-            if state.homes.is_none() || self.claim(&plan)? {
+            if self.claim(&plan)? {
                 self.announce(&plan.lasting())?;
                 return Ok((plan, state));
             }
@@ -79,10 +79,6 @@ impl<'a> Claimant<'a> {
 
     fn note_constraints(&self, request: &Request<'a>, state: &ProjectState) {
         let Some(homes) = &state.homes else {
-            eprintln!(
-                "weft: note: this host's daemon is older than 0.6.0, so it keeps no homes and \
-                 constraints have no effect; to replace it: weft restart"
-            );
             return;
         };
         for name in request.candidates(self.model) {
@@ -152,7 +148,7 @@ impl<'a> Claimant<'a> {
         self.arguments.wanted_count(self.model, name) > 0
     }
 
-    /// Tells the other hosts, also those with an older weft, that these services are about to be
+    /// Tells the other hosts that these services are about to be
     /// created here.
     pub(super) fn announce(&self, services: &[&String]) -> Result<()> {
         let created = services

@@ -32,11 +32,7 @@ pub(super) fn notes(
         names: Label::near(name).into_iter().collect(),
         ports: write_container_ports(&ports),
     };
-    match client.post(&routes::EXPOSURE, &request) {
-        // An older daemon can't tell.
-        Err(error) if error.is_unknown_path() => Ok(Vec::new()),
-        answer => Ok(in_words(name, &answer?)),
-    }
+    Ok(in_words(name, &client.post(&routes::EXPOSURE, &request)?))
 }
 
 /// Returns the address for ports that name none: that of the service's bridge, or the engine's.

@@ -100,10 +100,5 @@ pub(super) fn release(
         }
         text
     });
-
-    // Only a daemon of 0.5.0 reports these, instead of undoing the move.
-    for (container, why) in &left.moved.failed {
-        eprintln!("weft: can't start {container} again: {why}");
-    }
-    Ok(ExitCode::from(u8::from(!left.moved.failed.is_empty())))
+    Ok(ExitCode::SUCCESS)
 }

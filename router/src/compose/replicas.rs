@@ -52,7 +52,6 @@ pub(super) fn is_awaited() -> bool {
 }
 
 impl<'a> Replicas<'a> {
-    /// The daemon of an earlier release lists no containers, so that none is drained.
     pub(super) fn read(
         client: &'a Client,
         project: &'a str,
@@ -71,10 +70,8 @@ impl<'a> Replicas<'a> {
     }
 
     pub(super) fn current(&self) -> Result<Vec<Replica>> {
-        match self.client.get(&routes::project_replicas(self.project)) {
-            Err(error) if error.is_unknown_path() => Ok(Vec::new()),
-            answer => Ok(answer?),
-        }
+        let answer = self.client.get(&routes::project_replicas(self.project));
+        answer.map_err(|error| self.client.with_remedy(error))
     }
 
     /// Drains those of the `ending` containers, given by id, whose clients get another replica.

@@ -46,7 +46,6 @@ pub(super) fn run(
                 );
             }
         }
-        Err(error) if error.is_unknown_path() => {}
         Err(error) => {
             eprintln!("weft: warning: can't end the homes here, so repeat the command: {error}")
         }

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use weft_client::{Client, ClientError, routes};
 use weft_compose::model::Model;
-use weft_compose::warning::joined;
 use weft_model::command;
 use weft_model::compose::{EngineState, ProjectState, ProjectVips};
 use weft_model::objects::{ProjectVip, ServiceSpec, ServiceState, query_name};
@@ -24,16 +23,7 @@ pub(super) fn reconcile(client: &Client, model: &Model, here: &[&String]) -> Res
     let services = model.services.iter();
     let services = services.filter(|(_, one)| one.source["deploy"]["endpoint_mode"] == "vip");
     let names: Vec<&String> = services.map(|(name, _)| name).collect();
-    let known = match read(client, &model.name) {
-        Err(error) if error.is_unknown_path() => {
-            note_unavailable(
-                &names,
-                "the running daemon is too old; first run: weft restart",
-            );
-            return Ok(());
-        }
-        answer => answer?,
-    };
+    let known = read(client, &model.name).map_err(|error| client.with_remedy(error))?;
 
     let wanted = wanted(client, model, &names)?;
     let has = |specs: &[ServiceSpec], spec: &ServiceSpec| specs.iter().any(|s| s.name == spec.name);
@@ -75,13 +65,6 @@ pub(super) fn reconcile(client: &Client, model: &Model, here: &[&String]) -> Res
         {
             return Err(error.into());
         }
-    }
-    if !known.older_hosts.is_empty() {
-        let hosts = joined(&known.older_hosts);
-        note_unavailable(
-            &names,
-            &format!("weft is too old for it on {hosts}; this applies only there"),
-        );
     }
     Ok(())
 }

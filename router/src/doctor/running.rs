@@ -50,7 +50,9 @@ fn seen(status: &Status, peers: &[PeerRow]) -> Vec<DoctorWarning> {
         });
     }
 
-    let down = peers.iter().filter(|peer| peer.liveness == Liveness::Down);
+    let down = peers
+        .iter()
+        .filter(|peer| peer.liveness == Liveness::Down && !peer.too_old);
     found.extend(down.map(|peer| DoctorWarning::PeerDown {
         node: peer.name.clone(),
         tried: peer.paths.iter().map(describe_path).collect(),

@@ -81,6 +81,12 @@ pub(super) struct Status {
     pub(super) pid: u32,
     #[serde(default)]
     pub(super) version: String,
+    #[serde(default)]
+    pub(super) held_back_by: Vec<weft_model::Label>,
+    #[serde(default)]
+    pub(super) too_old: Vec<String>,
+    #[serde(default)]
+    pub(super) converted: bool,
     /// The daemon's explanation if its cluster no longer accepts it.
     #[serde(skip)]
     pub(super) exclusion: Option<String>,
@@ -237,11 +243,8 @@ impl<'a> Host<'a> {
         };
 
         let readiness = self.weft("ready --json || true", &[])?;
-        let is_stopped = match serde_json::from_str::<Readiness>(&readiness) {
-            Ok(readiness) => readiness.code.as_deref() == Some("not-running"),
-            // Versions before 0.4.0 have only their message.
-            Err(_) => error.to_string().contains("not running"),
-        };
+        let is_stopped = serde_json::from_str::<Readiness>(&readiness)
+            .is_ok_and(|readiness| readiness.code.as_deref() == Some("not-running"));
         if is_stopped { Ok(None) } else { Err(error) }
     }
 

@@ -9,8 +9,8 @@ use anyhow::bail;
 use serde::Serialize;
 use weft_host::config::settings::{self, Key, Setting};
 use weft_host::config::{Options, Token};
-use weft_model::command;
 use weft_model::shell::quoted;
+use weft_model::{command, succession};
 
 use super::contact::{self, Member};
 use super::entrance::{Entrance, Newcomer};
@@ -85,6 +85,13 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
         }
     }
     check_same_cluster(&members)?;
+    if !newcomers.is_empty() {
+        for Member { host, status, .. } in &members {
+            if let Some(why) = succession::obstacle(&status.version, &status.held_back_by) {
+                bail!("{}: no host was added, because {why}", host.name);
+            }
+        }
+    }
 
     let is_new = members.is_empty() && request.token.is_none();
     if is_new && let Some(broken) = rows.first() {
@@ -158,7 +165,6 @@ fn note_unapplied(host: &Host<'_>, flags: &Options) {
         return;
     }
 
-    // Versions before 0.6.0 can't list their options.
     let listed = host.weft("config --json", &[]).unwrap_or_default();
     let in_force: Vec<Setting> = serde_json::from_str(&listed).unwrap_or_default();
     let note = |flag: String, change: String| {

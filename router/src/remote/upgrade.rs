@@ -3,6 +3,7 @@
 
 mod baseline;
 mod files;
+mod levels;
 mod lock;
 mod progress;
 
@@ -89,6 +90,15 @@ pub(crate) fn upgrade(args: &UpgradeArgs, variables: Variables) -> anyhow::Resul
         }
     }
 
+    for host in &hosts {
+        // A host without an answer gets its error when it is its turn.
+        if let Ok(Some(status)) = host.status()
+            && let Some(why) = levels::obstacle(&status, args.back)
+        {
+            bail!("{}: nothing was changed, because {why}", host.name);
+        }
+    }
+
     let mut rows = Vec::new();
     for host in &mut hosts {
         let done = replace(host, program.as_ref(), &args.accept);
@@ -160,7 +170,6 @@ fn replace(
     let before = running_daemon(host, way_back)?;
     let known = Baseline {
         findings: host.findings(),
-        version: &before.version,
         accepted,
     };
 
@@ -226,7 +235,7 @@ fn go_forward(
     report(&host.name, "copying the program");
     let changed = host
         .install(program)
-        .and_then(|()| known.compare(&before.version, host.findings()))
+        .and_then(|()| known.compare(host.findings()))
         .and_then(|_| restart(host))
         .and_then(|()| check(host, before, &known));
     if let Err(error) = &changed {
@@ -356,7 +365,7 @@ fn check(
 ) -> anyhow::Result<(Status, DoctorWarnings)> {
     let status = wait_for_nodes(host, before)?;
     known.compare_nodes(before.nodes_alive, status.nodes_alive)?;
-    let warnings = known.compare(&status.version, host.findings())?;
+    let warnings = known.compare(host.findings())?;
     for text in warnings.values() {
         report(&host.name, &format!("warning: {text}"));
     }

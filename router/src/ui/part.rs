@@ -21,23 +21,23 @@ impl Part {
     pub(super) fn read(self, client: &Client) -> anyhow::Result<Value> {
         match self {
             Self::Warnings => warnings(client),
-            Self::Map => client.get_recent(&routes::MAP.untyped()),
-            Self::Ports => client.get_recent(&routes::PORTS.untyped()),
-            Self::Backends => client.get_recent(&routes::BACKENDS.untyped()),
+            Self::Map => Ok(client.get(&routes::MAP.untyped())?),
+            Self::Ports => Ok(client.get(&routes::PORTS.untyped())?),
+            Self::Backends => Ok(client.get(&routes::BACKENDS.untyped())?),
             Self::Policy => policy(client),
         }
     }
 }
 
 fn warnings(client: &Client) -> anyhow::Result<Value> {
-    let hosts: Vec<HostStatus> = client.get_recent(&routes::CLUSTER_STATUS)?;
+    let hosts: Vec<HostStatus> = client.get(&routes::CLUSTER_STATUS)?;
     let checked = hosts.into_iter().map(HostStatus::with_checked_remedies);
     Ok(json!(checked.collect::<Vec<_>>()))
 }
 
 fn policy(client: &Client) -> anyhow::Result<Value> {
-    let policy: Value = client.get_recent(&routes::POLICY.untyped())?;
-    let suggestions: Suggestions = client.get_recent(&routes::SUGGESTIONS)?;
+    let policy: Value = client.get(&routes::POLICY.untyped())?;
+    let suggestions: Suggestions = client.get(&routes::SUGGESTIONS)?;
     let rows = suggestions.rules.iter();
     let rows = rows.map(|row| json!({"row": row, "command": row.rule.command("allow")}));
     Ok(json!({

@@ -110,10 +110,6 @@ fn prepared(line: &str, host: &Path) -> (u16, Value) {
             "gateway6": "fe80::1", "ifname": "eth0", "mac": "02:78:0a:20:00:07", "leg": "wv0011223344",
             "mtu": 9000, "dns": "10.47.0.1", "domain": "weft.internal", "names": ["web"], "network": "default"
         }),
-        // Like an older daemon, which does not know it.
-        "POST /v1/nodes/find" => {
-            return (404, json!({ "error": "unknown path", "kind": "not-found" }));
-        }
         "POST /v1/detach" => json!({ "ids": ["0011223344556677"] }),
         _ => {
             let error = json!({ "error": "it is\ntaken; choose another", "kind": "conflict" });

@@ -204,7 +204,6 @@ fn a_service_is_described_in_one_line() {
     let json: Value = serde_json::from_str(&json).unwrap();
     assert_eq!(json["description"], text);
 
-    // Programs of earlier versions know no such field: it is left out where nothing is said.
     host.weft(&["service", "create", "api", "--port", "80"]);
     let body = daemon.body_of("POST /v1/services");
     assert!(body.get("description").is_none(), "{body}");
@@ -220,13 +219,6 @@ fn a_service_is_described_in_one_line() {
     assert_eq!(daemon.body_of("POST /v1/services")["description"], "x y");
     succeeds(&host.weft(&["service", "update", "web", "--no-publish"]));
     assert_eq!(daemon.body_of("PUT /v1/services/web")["description"], text);
-    let older = host.weft(&["service", "update", "web", "--description", "x"]);
-    succeeds(&older);
-    let note = String::from_utf8_lossy(&older.stderr).into_owned();
-    assert!(
-        note.contains("not shown on gamma") && note.lines().count() == 1,
-        "{note}"
-    );
     let none = host.weft(&["service", "update", "web", "--description", ""]);
     assert!(succeeds(&none).contains("web") && none.stderr.is_empty());
     assert_eq!(daemon.body_of("PUT /v1/services/web")["description"], "");

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use weft_core::crypto::{Cipher, Random};
-use weft_core::fuzz::{HandshakeSide, Parties, without_key};
+use weft_core::fuzz::{HandshakeSide, KeyOffer, Parties};
 use weft_core::identity::Identity;
 use weft_core::node::{Command, Input, Named, Node, NodeConfig, Output, Reply, Start, cluster_of};
 use weft_core::session::join::is_join_index;
@@ -16,9 +16,8 @@ use weft_core::store::{Stored, Table};
 use weft_core::sync::Past;
 use weft_core::token::Token;
 use weft_model::control::TokenRequest;
-use weft_model::objects::{
-    EndpointKind, NameSpec, NetworkSpec, OccupiedPort, ServicePort, ServiceSpec,
-};
+use weft_model::objects::Level;
+use weft_model::objects::{EndpointKind, NameSpec, NetworkSpec, ServicePort, ServiceSpec};
 use weft_model::wire;
 use weft_model::wire::{DataHeader, DatagramType, FrameKind, MAX_DATAGRAM, Message};
 use weft_model::{
@@ -72,6 +71,7 @@ impl Host {
     /// Starts a host with this disk.
     pub fn begin(number: u8, start: Start, disk: Stored, now: Now) -> Self {
         let config = NodeConfig {
+            level: Level::OURS,
             name: label(&format!("host-{number}")),
             named: Named::ByPerson,
             cipher: Cipher::ChaCha20Poly1305,
@@ -354,12 +354,6 @@ pub fn commands(host: &mut Host) {
     for (id, command) in [attach, service, name, network].into_iter().enumerate() {
         host.input(Input::Command(10 + id as u64, command));
     }
-    let conflict = OccupiedPort {
-        proto: Proto::Udp,
-        port: 53,
-        owner: "dnsmasq (pid 7)".to_owned(),
-    };
-    host.input(Input::Conflicts(vec![conflict]));
 }
 
 /// Exchanges datagrams between the hosts. Encrypted ones are decrypted on the way, as by the
@@ -417,19 +411,23 @@ impl Peer {
     /// Host 2 starts the handshake.
     pub fn calls(host: &mut Host) -> Option<Self> {
         let mut random = Random::from_seed([5; 32]);
+        let offer = KeyOffer::new(&mut random);
         let (half, datagram) = HandshakeSide::initiate(
             &SCENE.between(),
             &identity(2),
             &identity(1).noise_public(),
             77,
-            &without_key(&SCENE.init())?,
+            &offer.announce(&SCENE.init())?,
             &mut random,
         )?;
         let before = host.sent.len();
         host.datagram(address(2), &datagram);
-        let (_, answer) = host.sent[before..]
-            .iter()
-            .find(|(_, bytes)| DatagramType::of(bytes) == Some(DatagramType::Response))?;
+        host.datagram(address(2), &offer.key_share(&SCENE.between()));
+        let sent = host.sent[before..].iter().map(|(_, bytes)| bytes);
+        let mut answers =
+            sent.filter(|bytes| DatagramType::of(bytes) == Some(DatagramType::Response));
+        let answer = answers.next()?;
+        let half = half.with_secret(offer.open(answers.next()?)?);
         let through = half.finish(identity(1).id(), answer, Cipher::ChaCha20Poly1305)?;
         Some(Self {
             transport: through.transport,

@@ -21,9 +21,9 @@ use weft_fuzz::vectors::{Entry, Json, Keys, again, read, stored, write};
 use weft_model::diagnostics::mesh::Reached;
 use weft_model::events::Event;
 use weft_model::objects::{
-    ALLOW_LABEL, Abilities, ClosedAt, ClosedPorts, Confirmation, CopyRole, CopyState, Grant,
-    HEALTH_LABEL, HomeEntry, HostPrefix, Inventory, Kind, Lineage, NetworkExtras, NetworkSettings,
-    Object, Obstacle, PendingRemoval, Program, ProjectFile, ProjectHomes, Rule, ServiceCopy,
+    ALLOW_LABEL, ClosedAt, ClosedPorts, Confirmation, CopyRole, CopyState, Grant, HEALTH_LABEL,
+    HomeEntry, HostPrefix, Inventory, Kind, Level, Lineage, NetworkExtras, NetworkSettings, Object,
+    Obstacle, PendingRemoval, Program, ProjectFile, ProjectHomes, Rule, ServiceCopy,
     ServiceDefinition, ServiceExtras, ServiceSpec, Span, Spelling, Sweep, TokenUse, TokenUses,
     UsedGroup, write_host_ports,
 };
@@ -353,23 +353,28 @@ fn every_row_of_the_store() {
 }
 
 #[test]
-fn new_features_wait_for_members_of_the_first_version() {
-    let first = Version(Path::new(env!("CARGO_MANIFEST_DIR")).join("../vectors/0.1.0"));
-    let disk = stored(&first.file("store.txt"));
-    let mut host = Host::begin(1, Start::Resume(Past::Unsure), disk, Now::default());
-    let view = host.node.view().unwrap();
-    let lacking: Vec<&str> = view
-        .lacking(Abilities::OURS)
-        .map(|member| member.name.as_str())
-        .collect();
-    assert_eq!(lacking, ["host-2"]);
-    assert!(!view.all_understand(Abilities::OURS));
-    assert!(!host.node.all_understand(Abilities::OURS));
-    let view = Host::resumed().node.view().unwrap();
-    assert!(
-        view.all_understand(Abilities::OURS),
-        "both run this version"
-    );
+fn members_before_the_previous_release_are_too_old() {
+    for version in Version::all() {
+        let disk = stored(&version.file("store.txt"));
+        let mut host = Host::begin(1, Start::Resume(Past::Unsure), disk, Now::default());
+        let view = host.node.view().unwrap();
+        let level = Level::of_version(version.0.file_name().unwrap().to_str().unwrap()).unwrap();
+        let other = view.members.iter().find(|member| member.id != view.me);
+        let is_too_old = view.is_too_old(&other.unwrap().id);
+        assert_eq!(is_too_old, level < view.level, "{level}");
+    }
+}
+
+#[test]
+fn the_started_level_follows_the_fields_of_0_7_0() {
+    let known = read(include_str!("../../vectors/unreleased.txt"));
+    let entry = known.iter().find(|entry| entry.name == "record 1").unwrap();
+    let decoded = Object::decode(Kind::NODE_INFO, &NodeId([1; 32]), &[], &entry.bytes());
+    let Some((Object::NodeInfo(info), lineage)) = decoded else {
+        panic!("{decoded:?}");
+    };
+    assert_eq!((info.level(), info.started), (Level(8), Level(8)));
+    assert_eq!(Object::NodeInfo(info).encode(lineage), entry.bytes());
 }
 
 /// A host that ran the old version starts from its disk, and shows everything that was there;
@@ -418,10 +423,9 @@ fn a_state_directory_as_a_whole() {
         assert_eq!(own.count(), written.count());
         host.pass(Duration::from_secs(40));
         host.check();
-        // Each start updates the host's own description, its port conflicts and its version.
+        // Each start updates the host's own description and its generation.
         // Released addresses are held back only for a while.
-        let stays =
-            |key: &[u8]| !matches!(key, [1, 1 | 7 | 0xf0, ..] | [4, b'f' | b'g', ..] | [8, ..]);
+        let stays = |key: &[u8]| !matches!(key, [1, 1 | 0xf0, ..] | [4, b'g', ..] | [8, ..]);
         for (key, value) in before.0.iter().filter(|(key, _)| stays(key)) {
             assert_eq!(host.disk.0.get(key), Some(value), "{key:?}");
         }

@@ -20,7 +20,6 @@ use weft_core::crypto::{Random, memo};
 use weft_core::roster::Roster;
 use weft_core::store::{Batch, Stored, Table};
 use weft_core::thresholds::Thresholds;
-use weft_model::objects::older;
 use weft_model::objects::{Kind as RecordKind, endpoint_key};
 use weft_model::view::ADDRESS_REST;
 use weft_model::warning::ClusterWarning;
@@ -61,8 +60,6 @@ pub struct Options {
     pub kinds: Vec<Kind>,
     /// Numbers of faults to leave out.
     pub without: BTreeSet<usize>,
-    /// Half of the hosts run the first release; each start of a host switches its version.
-    pub mixed: bool,
     /// Record everything that happens.
     pub keep_trace: bool,
 }
@@ -74,7 +71,6 @@ impl Options {
             hosts,
             kinds: Kind::ALL.to_vec(),
             without: BTreeSet::new(),
-            mixed: false,
             keep_trace: false,
         }
     }
@@ -114,8 +110,6 @@ struct Cluster {
     /// Hosts that only they themselves consider members, and since when.
     alone: BTreeMap<usize, Now>,
     small: bool,
-    /// See [`Options::mixed`].
-    is_mixed: bool,
     calm: bool,
     violations: Vec<String>,
 }
@@ -176,18 +170,12 @@ impl Cluster {
             AddressPlan::DEFAULT_RANGE
         };
         // One more host, for a copy.
-        let mixed = options.mixed;
-        let versions = move |host: usize, boots: u64| {
-            let is_older = mixed && (seed + host as u64 + boots).is_multiple_of(2);
-            is_older.then_some(older::FIRST_RELEASE)
-        };
-        let mut world = nodes::mixed_world(
+        let mut world = nodes::world(
             seed,
             hosts + 1,
             range,
             invitation.clone(),
             options.keep_trace,
-            Box::new(versions),
         );
         let mut random = world.random().fork();
         let mut faults = random.fork();
@@ -223,7 +211,6 @@ impl Cluster {
             is_rekeyed: false,
             alone: BTreeMap::new(),
             small,
-            is_mixed: mixed,
             calm: true,
             violations: Vec::new(),
         }
@@ -403,11 +390,6 @@ impl Cluster {
         watch::sizes(&self.world)
             .into_iter()
             .for_each(|line| self.violation(line));
-        if !self.is_mixed {
-            watch::keys(&self.world)
-                .into_iter()
-                .for_each(|line| self.violation(line));
-        }
     }
 
     /// After an event: records actions, answers and changes.

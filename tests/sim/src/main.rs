@@ -35,9 +35,6 @@ struct Args {
     /// Kinds of faults (comma-separated) [default: all]
     #[arg(long, value_delimiter = ',')]
     faults: Option<Vec<Kind>>,
-    /// Run the first release on half of the hosts; each start of a host switches its version
-    #[arg(long)]
-    mixed: bool,
     /// Numbers of faults to leave out of the plan (comma-separated)
     #[arg(long, value_delimiter = ',', value_name = "NUMBERS")]
     without: Vec<usize>,
@@ -67,7 +64,6 @@ impl Args {
             hosts: self.nodes.unwrap_or(3 + seed % 8) as usize,
             kinds: self.faults.clone().unwrap_or_else(|| Kind::ALL.to_vec()),
             without: self.without.iter().copied().collect::<BTreeSet<_>>(),
-            mixed: self.mixed,
             keep_trace: false,
         }
     }

@@ -18,8 +18,7 @@ use weft_core::store::{Batch, Stored};
 use weft_core::sync::Past;
 use weft_core::token::Token;
 use weft_core::vm::VmGeneration;
-use weft_model::objects::Kind;
-use weft_model::objects::older;
+use weft_model::objects::Level;
 use weft_model::view::View;
 use weft_model::warning::ClusterWarning;
 use weft_model::{Label, NodeId, Now, Secret, WallMicros};
@@ -57,9 +56,8 @@ pub fn identity_of(seed: u64, (host, lost): Key) -> Identity {
     Identity::from_bytes(&Secret::new(random.bytes()))
 }
 
-/// Version of a host, by its number and its number of earlier starts: the last kind of record that
-/// it knows, or `None` for today's version.
-pub type Versions = Box<dyn Fn(usize, u64) -> Option<Kind>>;
+/// Level of a host, by its number and its number of earlier starts.
+pub type Versions = Box<dyn Fn(usize, u64) -> Level>;
 
 /// In half of all restarts with an unchanged disk only the daemon had ended, and it knows that.
 /// After a power failure it can't know.
@@ -73,8 +71,6 @@ fn past_of(boot: &Boot<'_, Batch>) -> Past {
 /// A node and the surrounding daemon.
 pub struct Shell {
     node: Node,
-    /// Last kind of record that it knows, if it is an older version.
-    pub(crate) knows: Option<Kind>,
     /// Wall clock at the start of the world.
     epoch: WallMicros,
     started: bool,
@@ -99,7 +95,7 @@ impl Shell {
         seed: u64,
         range: Ipv4Net,
         invitation: &Invitation,
-        knows: Option<Kind>,
+        level: Level,
     ) -> Self {
         let mut stored = Stored::default();
         boot.disk.iter().for_each(|batch| stored.apply(batch));
@@ -125,6 +121,7 @@ impl Shell {
         let config = NodeConfig {
             name,
             named: Named::ByPerson,
+            level,
             cipher: Cipher::ChaCha20Poly1305,
             host_addrs: vec![address.ip()],
             underlay: vec![address],
@@ -143,8 +140,7 @@ impl Shell {
         let identity = identity_of(seed, boot.key);
         let own = random.fork();
         Self {
-            node: older::knowing(knows, || Node::new(identity, config, start, stored, own)),
-            knows,
+            node: Node::new(identity, config, start, stored, own),
             epoch,
             started: false,
             tell_wall: boot.now.plus(WALL_INTERVAL),
@@ -165,13 +161,8 @@ impl Shell {
 
     pub fn input(&mut self, now: Now, input: Input<'_>, fx: &mut Effects<Batch>) {
         let mut out = Vec::new();
-        self.as_it_is(|node| node.handle(now, input, &mut out));
+        self.node.handle(now, input, &mut out);
         self.carry_out(now, out, fx);
-    }
-
-    /// Runs the node with the features of its version.
-    fn as_it_is<T>(&mut self, does: impl FnOnce(&mut Node) -> T) -> T {
-        older::knowing(self.knows, || does(&mut self.node))
     }
 
     fn carry_out(&mut self, now: Now, outputs: Vec<Output>, fx: &mut Effects<Batch>) {
@@ -248,7 +239,7 @@ impl Shell {
 
     pub fn misbehave(&mut self, now: Now, deviation: Deviation, fx: &mut Effects<Batch>) {
         let mut out = Vec::new();
-        self.as_it_is(|node| node.deviate(now, deviation, &mut out));
+        self.node.deviate(now, deviation, &mut out);
         self.carry_out(now, out, fx);
     }
 
@@ -273,7 +264,7 @@ impl Shell {
 
     /// Visible state.
     pub fn view(&mut self) -> Option<View> {
-        self.as_it_is(Node::view)
+        self.node.view()
     }
 
     /// Digest of the replicated state.
@@ -315,14 +306,14 @@ impl Machine for Shell {
         if !self.started {
             self.started = true;
             let wall = self.wall(now);
-            self.as_it_is(|node| node.start(now, wall, &mut out));
+            self.node.start(now, wall, &mut out);
         }
         if now >= self.tell_wall {
             self.tell_wall = now.plus(WALL_INTERVAL);
             let wall = self.wall(now);
-            self.as_it_is(|node| node.handle(now, Input::Wall(wall), &mut out));
+            self.node.handle(now, Input::Wall(wall), &mut out);
         }
-        self.as_it_is(|node| node.expire(now, &mut out));
+        self.node.expire(now, &mut out);
         self.carry_out(now, out, fx);
     }
 
@@ -341,7 +332,7 @@ impl Machine for Shell {
     }
 
     fn deviate(&mut self, now: Now, what: Strange, fx: &mut Effects<Batch>) {
-        for deviation in self.as_it_is(|node| strange::deviations(node, what)) {
+        for deviation in strange::deviations(&mut self.node, what) {
             self.misbehave(now, deviation, fx);
         }
     }
@@ -365,7 +356,7 @@ pub fn world(
     invitation: Invitation,
     keep_trace: bool,
 ) -> World<Shell> {
-    let today: Versions = Box::new(|_, _| None);
+    let today: Versions = Box::new(|_, _| Level::OURS);
     mixed_world(seed, hosts, range, invitation, keep_trace, today)
 }
 
@@ -379,8 +370,8 @@ pub fn mixed_world(
     versions: Versions,
 ) -> World<Shell> {
     let maker = move |boot: Boot<'_, Batch>| {
-        let knows = versions(boot.host, boot.boots);
-        Shell::boot(boot, seed, range, &invitation, knows)
+        let level = versions(boot.host, boot.boots);
+        Shell::boot(boot, seed, range, &invitation, level)
     };
     World::new(seed, hosts, keep_trace, Box::new(maker))
 }

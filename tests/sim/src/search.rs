@@ -90,9 +90,6 @@ fn run_one(seed: u64, options: Options) -> Outcome {
 /// Command that runs a seed again.
 pub fn replay_command(seed: u64, options: &Options) -> String {
     let mut command = format!("weft-sim --replay {seed} --nodes {}", options.hosts);
-    if options.mixed {
-        command.push_str(" --mixed");
-    }
     if options.kinds != Kind::ALL {
         let kinds: Vec<String> = options.kinds.iter().map(Kind::to_string).collect();
         command.push_str(&format!(" --faults {}", kinds.join(",")));
@@ -168,10 +165,9 @@ mod tests {
         assert_eq!(replay_command(7, &options), "weft-sim --replay 7 --nodes 4");
         options.kinds = vec![Kind::Crash, Kind::OneWay];
         options.without = BTreeSet::from([1, 3]);
-        options.mixed = true;
         assert_eq!(
             replay_command(7, &options),
-            "weft-sim --replay 7 --nodes 4 --mixed --faults crash,one-way --without 1,3"
+            "weft-sim --replay 7 --nodes 4 --faults crash,one-way --without 1,3"
         );
     }
 }

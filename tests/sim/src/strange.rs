@@ -126,6 +126,7 @@ fn others_place(view: &View, victim: NodeId) -> Option<NodeInfo> {
         underlay: underlay.map(|ip| SocketAddr::new(*ip, 6783)).collect(),
         tcp_port: None,
         caps: u32::MAX,
+        started: weft_model::objects::Level::PREVIOUS,
     })
 }
 

@@ -327,17 +327,6 @@ pub fn sizes(world: &World<Shell>) -> Vec<String> {
     lines
 }
 
-/// Sessions between current versions are post-quantum from the start, whatever was lost on the way.
-pub fn keys(world: &World<Shell>) -> Vec<String> {
-    let mut lines = Vec::new();
-    for (host, shell) in world.running() {
-        let peers = shell.node().peers(world.now);
-        let weak = peers.iter().filter(|p| p.post_quantum == Some(false));
-        lines.extend(weak.map(|p| format!("{host}: session with {} without ML-KEM", p.id)));
-    }
-    lines
-}
-
 /// First address that is in both lists.
 fn overlap(a: &[(u32, u32)], b: &[(u32, u32)]) -> Option<u32> {
     let shared = |(start, last): &(u32, u32)| {

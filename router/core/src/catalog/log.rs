@@ -8,7 +8,7 @@ use super::changes::Account;
 use super::former::Retention;
 use crate::record::{MAX_RECORD, Record};
 use weft_model::Generation;
-use weft_model::objects::{Kind, WriteError, older, read_checkpoint};
+use weft_model::objects::{Kind, read_checkpoint};
 use weft_model::waits::{Limit, Usage};
 
 /// Kind and key of a record.
@@ -18,7 +18,7 @@ pub(super) type Slot = (Kind, Vec<u8>);
 pub(super) const MAX_RECORDS: usize = 10_000;
 /// Limit of the bytes of one writer's records.
 pub(super) const MAX_BYTES: usize = 4 << 20;
-/// Limit of the bytes of one writer's records of unknown kinds.
+/// Limit of the bytes of one writer's records of later kinds at level 7.
 pub(super) const MAX_LATER_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Debug)]
@@ -78,10 +78,10 @@ impl Log {
         self.record(slot).map_or(0, |record| record.bytes().len())
     }
 
-    /// Whether the record would exceed a limit.
-    pub(super) fn is_full_for(&self, record: &Record) -> bool {
+    /// Whether the record would exceed a limit. `max_later` is that of the bytes of later kinds.
+    pub(super) fn is_full_for(&self, record: &Record, max_later: usize) -> bool {
         // A sweep makes room. Its keys allow only 256 records.
-        if record.kind() == Kind::SWEEP && record.key().len() == 1 && older::is_known(Kind::SWEEP) {
+        if record.kind() == Kind::SWEEP && record.key().len() == 1 {
             return false;
         }
 
@@ -101,19 +101,18 @@ impl Log {
         let added = record.bytes().len();
         (replaced == 0 && self.slots.len() >= MAX_RECORDS)
             || self.bytes + added - replaced > MAX_BYTES
-            || (record.kind().is_later()
-                && self.later_bytes + added - replaced_later > MAX_LATER_BYTES)
+            || (record.kind().is_later() && self.later_bytes + added - replaced_later > max_later)
     }
 
     /// Whether records of later kinds with these lengths fit, in whichever order they are written.
-    pub(super) fn has_room_for_all(&self, records: &[(Slot, usize)]) -> bool {
+    pub(super) fn has_room_for_all(&self, records: &[(Slot, usize)], max_later: usize) -> bool {
         let growth: usize = records
             .iter()
             .map(|(slot, length)| length.saturating_sub(self.length_of(slot)))
             .sum();
         self.slots.len() + records.len() <= MAX_RECORDS
             && self.bytes + growth <= MAX_BYTES
-            && self.later_bytes + growth <= MAX_LATER_BYTES
+            && self.later_bytes + growth <= max_later
     }
 
     /// Whether so many bytes of later kinds fit once these records are deleted.
@@ -121,27 +120,23 @@ impl Log {
         &self,
         freed: impl Iterator<Item = &'a Record>,
         bytes: usize,
+        max_later: usize,
     ) -> bool {
         let freed = freed.filter(|record| record.kind().is_later());
         let freed: usize = freed.map(|record| record.bytes().len()).sum();
-        self.later_bytes + bytes <= MAX_LATER_BYTES + freed
+        self.later_bytes + bytes <= max_later + freed
     }
 
-    /// Returns the error for the limit that is nearest.
-    pub(super) fn full(&self) -> WriteError {
-        let [records, bytes, _] = self.usage();
-        if records.reaches(99) || bytes.reaches(99) {
-            WriteError::Full
-        } else {
-            WriteError::FullOfDescriptions
-        }
+    /// Whether level 7 can't hold this log.
+    pub(super) fn needs_level(&self) -> bool {
+        self.later_bytes > MAX_LATER_BYTES
     }
 
-    pub(super) fn usage(&self) -> [Usage; 3] {
+    pub(super) fn usage(&self, max_later: usize) -> [Usage; 3] {
         [
             Usage::new(Limit::Records, self.slots.len(), MAX_RECORDS),
             Usage::new(Limit::RecordBytes, self.bytes, MAX_BYTES),
-            Usage::new(Limit::PolicyBytes, self.later_bytes, MAX_LATER_BYTES),
+            Usage::new(Limit::PolicyBytes, self.later_bytes, max_later),
         ]
     }
 
@@ -151,8 +146,8 @@ impl Log {
     }
 
     /// Whether a record of an unknown kind fits.
-    pub(super) fn has_room_for_later(&self) -> bool {
-        self.later_bytes + MAX_RECORD <= MAX_LATER_BYTES
+    pub(super) fn has_room_for_later(&self, max_later: usize) -> bool {
+        self.later_bytes + MAX_RECORD <= max_later
     }
 
     /// Stores a record, and returns the one that it replaces.

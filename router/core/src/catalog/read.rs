@@ -10,8 +10,8 @@ use crate::voters::Electorate;
 use weft_model::objects::{
     Birth, BoundName, ClosedPorts, Confirmation, Endpoint, Grant, Kind, Lineage, ManualName,
     Network, NetworkExtras, NetworkSettings, NodeInfo, Object, PendingRemoval, PortReservation,
-    ProjectFile, ProjectHomes, ProjectPart, PublicKey, PublishConflict, Rule, Scope, ServiceRecord,
-    Vote, Voters, default_network, label_key, older,
+    ProjectFile, ProjectHomes, ProjectPart, PublicKey, Rule, Scope, ServiceRecord, Vote, Voters,
+    default_network, label_key,
 };
 use weft_model::{NetworkName, NodeId, ServiceName};
 
@@ -128,7 +128,7 @@ impl Catalog {
         let log = self.logs.get(writer).into_iter();
         log.flat_map(|log| log.of_kind(Kind::PENDING_REMOVAL))
             .filter_map(|record| match decode(record)?.0 {
-                Object::PendingRemoval(removal) if older::is_current() => Some(removal),
+                Object::PendingRemoval(removal) => Some(removal),
                 _ => None,
             })
     }
@@ -170,18 +170,7 @@ impl Catalog {
         }
     }
 
-    /// Published ports that nodes can't serve, except those of `hidden` nodes.
-    pub fn conflicts(&self, hidden: &BTreeSet<NodeId>) -> Vec<PublishConflict> {
-        self.own_objects(Kind::PUBLISH_CONFLICT)
-            .filter(|(writer, _)| !hidden.contains(writer))
-            .filter_map(|(_, object)| match object {
-                Object::PublishConflict(conflict) => Some(conflict.clone()),
-                _ => None,
-            })
-            .collect()
-    }
-
-    /// The ports that hosts close, as of the last version on each that announced them.
+    /// The ports that hosts close.
     pub fn closed_ports(&self) -> impl Iterator<Item = (NodeId, ClosedPorts)> {
         self.own_objects(Kind::CLOSED_PORTS)
             .filter_map(|(writer, object)| match object {

@@ -12,7 +12,7 @@ use super::{Catalog, Written};
 use crate::identity::Identity;
 use crate::record::Record;
 use crate::roster::Roster;
-use weft_model::objects::{Kind, Lineage, Object, WriteError, older};
+use weft_model::objects::{Kind, Lineage, Object, WriteError};
 use weft_model::{Secret, WallMicros};
 
 /// Most removals that the record has room for.
@@ -26,10 +26,6 @@ impl Catalog {
         identity: &Identity,
         wall: WallMicros,
     ) -> Result<Written, WriteError> {
-        if !older::is_known(Kind::SECRET) {
-            return Ok(Written::default());
-        }
-
         let slot = (Kind::SECRET, Vec::new());
         let mut lineage = self.lineage(&slot, wall);
         let removed = roster.latest_removed().take(MAX_REMOVALS);

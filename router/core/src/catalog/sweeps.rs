@@ -1,25 +1,21 @@
 //! Deletes the records of removed objects, by the writer's [`Sweep`].
 //!
 //! The catalog still depends only on the set of records. The writer waits until the members have
-//! its tombstones, so that a member that goes back to a version without sweeps has not missed a
-//! removal.
+//! its tombstones.
 
 use std::collections::BTreeSet;
 
 use super::gaps::Gaps;
-use super::log::{Entry, Log, Slot, slot_of};
+use super::log::{Entry, Log, MAX_LATER_BYTES, Slot, slot_of};
 use super::order::is_covered;
 use super::read::decode;
 use super::{Catalog, Written};
 use crate::identity::Identity;
-use crate::record::{Draft, Record};
+use crate::record::Record;
 use crate::store::Batch;
 use crate::thresholds::Thresholds;
-use weft_model::objects::{Kind, Lineage, Object, Sweep, WriteError, older};
-use weft_model::{NodeId, Stamp, WallMicros};
-
-/// Limit of the swept records that are remembered because a peer still has them.
-const MAX_RETURNED: usize = 512;
+use weft_model::objects::{Kind, Lineage, Object, Sweep, WriteError};
+use weft_model::{NodeId, WallMicros};
 
 /// Number of parts that the longest sweep stays below.
 const MAX_PARTS: u64 = 64;
@@ -35,11 +31,7 @@ pub struct Settled {
 
 fn as_sweep(record: &Record) -> Option<&Sweep> {
     match decode(record)? {
-        (Object::Sweep(sweep), _)
-            if older::is_known(Kind::SWEEP) && sweep.covered.end <= record.sequence() =>
-        {
-            Some(sweep)
-        }
+        (Object::Sweep(sweep), _) if sweep.covered.end <= record.sequence() => Some(sweep),
         _ => None,
     }
 }
@@ -96,7 +88,8 @@ impl Catalog {
             .map_or(0, |log| log.lasting_tombstones)
     }
 
-    /// Whether a writer has many tombstones, and has used half of a limit.
+    /// Whether a writer has many tombstones, and has used half of a limit of level 7. So tombstones
+    /// alone start no level.
     pub(crate) fn is_filling(&self, writer: &NodeId) -> bool {
         let Some(log) = self.logs.get(writer) else {
             return false;
@@ -105,7 +98,7 @@ impl Catalog {
         let thresholds = Thresholds::current();
         log.lasting_tombstones >= thresholds.sweep_tombstones
             && log
-                .usage()
+                .usage(MAX_LATER_BYTES)
                 .iter()
                 .any(|usage| usage.reaches(thresholds.urgent_percent))
     }
@@ -155,8 +148,8 @@ impl Catalog {
 
         let length = parts.iter().map(|(key, value)| Record::length(key, value));
         let freed = void.into_iter().chain(log.of_kind(Kind::SWEEP));
-        if !log.has_room_instead_of(freed, length.sum()) {
-            return Err(WriteError::FullOfDescriptions);
+        if !log.has_room_instead_of(freed, length.sum(), self.max_later()) {
+            return Err(self.full());
         }
 
         self.set_gaps(gaps, &mut written.batch);
@@ -247,57 +240,5 @@ impl Catalog {
             return winner.is_tombstone();
         };
         is_covered(own, theirs) || decode(own).is_some_and(|(_, ours)| ours.born == theirs.born)
-    }
-
-    /// Notes an own record that a peer still has although it was swept.
-    pub(super) fn note_returned(&mut self, record: &Record) {
-        if record.writer() == self.me
-            && self.returned.len() < MAX_RETURNED
-            && let Some(log) = self.logs.get(&self.me)
-            && log.has_swept(record)
-            && log.record(&slot_of(record)).is_none()
-            && record.verify(&self.cluster)
-        {
-            self.returned.insert(slot_of(record), record.clone());
-        }
-    }
-
-    pub(crate) fn forget_returned(&mut self) {
-        self.returned.clear();
-    }
-
-    /// Replaces the swept records that a peer still has by tombstones. A version without sweeps
-    /// could not agree with the others otherwise.
-    pub(crate) fn replace_returned(&mut self, identity: &Identity, wall: WallMicros) -> Written {
-        let mut written = Written::default();
-        for (slot, record) in std::mem::take(&mut self.returned) {
-            if self.stored(&self.me, &slot).is_some() {
-                continue;
-            }
-            let Ok(sequence) = self.next_sequence() else {
-                continue;
-            };
-
-            // The tombstone must not remove the records that other members have written since.
-            let stamp = if record.is_tombstone() && self.winner(&slot).is_none() {
-                record.stamp()
-            } else {
-                Stamp::default()
-            };
-            let draft = Draft {
-                generation: self.generation,
-                sequence,
-                stamp,
-                network: record.network(),
-                kind: slot.0,
-                key: &slot.1,
-                value: None,
-            };
-            let appended = self.append_draft(&draft, identity, wall, &mut written);
-            if appended.is_err() {
-                break;
-            }
-        }
-        written
     }
 }

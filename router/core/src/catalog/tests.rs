@@ -164,6 +164,7 @@ fn written_objects_are_read_and_survive_a_restart() {
         underlay: Vec::new(),
         tcp_port: None,
         caps: 3,
+        started: weft_model::objects::Level::PREVIOUS,
     };
     for object in [
         endpoint(1, 7),
@@ -550,14 +551,10 @@ fn limits_apply_per_writer() {
         };
         Record::sign(&roster.cluster(), &identity(2), &draft).unwrap()
     };
-    let taken = (1..=100)
+    let taken = (1..=5000)
         .filter(|n| one.insert(&sign(*n, 99), &roster, NOON).is_ok())
         .count();
-    assert_eq!(taken, log::MAX_LATER_BYTES / sign(1, 99).bytes().len());
-    assert!(
-        one.insert(&sign(500, Kind::ENDPOINT.0), &roster, NOON)
-            .is_ok()
-    );
+    assert_eq!(taken, log::MAX_BYTES / sign(1, 99).bytes().len());
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::log::{Log, Slot, slot_of};
+use super::log::{Slot, slot_of};
 use super::order::{rank, short};
 use super::read::decode;
 use super::{Catalog, Written};
@@ -10,12 +10,10 @@ use crate::identity::Identity;
 use crate::record::{Draft, Record, RecordError};
 use crate::store::Batch;
 use crate::thresholds::Thresholds;
-use weft_model::objects::older;
 use weft_model::objects::{
     BoundName, Kind, Lineage, ManualName, MoreAddresses, Network, NetworkExtras, NetworkSettings,
     Object, Scope, Service, ServiceExtras, WriteError, checkpoint, label_key,
 };
-use weft_model::waits::Usage;
 use weft_model::{Generation, NetworkName, WallMicros};
 
 /// Limit of the other writers' records that a cluster-wide record names as known.
@@ -33,10 +31,6 @@ impl Catalog {
         wall: WallMicros,
     ) -> Result<Written, WriteError> {
         let slot = (object.kind(), object.key());
-        if !older::is_known(slot.0) {
-            return Ok(Written::default());
-        }
-
         let value = match slot.0.scope() {
             Scope::Shared => {
                 if self.shared_object(slot.0, &slot.1).as_ref() == Some(object)
@@ -104,8 +98,8 @@ impl Catalog {
             if !log.has_room_for_two() {
                 return Err(WriteError::Full);
             }
-            if !log.has_room_for_later() {
-                return Err(WriteError::FullOfDescriptions);
+            if !log.has_room_for_later(self.max_later()) {
+                return Err(self.full());
             }
         }
 
@@ -214,14 +208,9 @@ impl Catalog {
         }
 
         match self.logs.get(&self.me) {
-            Some(log) if !log.has_room_for_all(&records) => Err(log.full()),
+            Some(log) if !log.has_room_for_all(&records, self.max_later()) => Err(self.full()),
             _ => Ok(()),
         }
-    }
-
-    /// Use of the limits of the own log.
-    pub(crate) fn usage(&self) -> [Usage; 3] {
-        self.logs.get(&self.me).unwrap_or(&Log::default()).usage()
     }
 
     /// Binds a DNS name to exactly these addresses.
@@ -274,7 +263,6 @@ impl Catalog {
         }
 
         let present = match kind.scope() {
-            _ if !older::is_known(kind) => None,
             Scope::Shared => self.winner(&slot),
             _ => self.stored(&self.me, &slot),
         };
@@ -478,14 +466,13 @@ impl Catalog {
             RecordError::Length | RecordError::Header => WriteError::TooLarge,
         })?;
 
-        // Tombstones of unknown kinds must wait, too: older versions would refuse them, and all
-        // later records.
+        // Tombstones of later kinds must wait, too: members would refuse them, and all later records.
         let needs_room = draft.value.is_some() || draft.kind.is_later();
         if needs_room
             && let Some(log) = self.logs.get(&self.me)
-            && log.is_full_for(&record)
+            && log.is_full_for(&record, self.max_later())
         {
-            return Err(log.full());
+            return Err(self.full());
         }
 
         self.first_own.get_or_insert(record.sequence());

@@ -28,7 +28,7 @@ use crate::session::join::{
 use crate::store::{Batch, Stored};
 use crate::vm::VmGeneration;
 use tokens::{Count, Tokens, group_of, recorded, with_use};
-use weft_model::objects::{Abilities, Kind, Object, TokenUses, reached_at};
+use weft_model::objects::{Kind, Object, TokenUses, reached_at};
 use weft_model::underlay::UnderlayAddr;
 use weft_model::{NodeId, Now, wire};
 
@@ -37,8 +37,6 @@ const SEEDS: usize = 64;
 /// Largest roster, in bytes, that a welcome has room for. The rest is for seeds, and for nodes that
 /// join in the meantime.
 pub(super) const MAX_ROSTER: usize = MAX_WELCOME - (1 << 20);
-/// The same for a joining host with weft 0.3.0 or older.
-const RELEASED_MAX_ROSTER: usize = 960 << 10;
 
 /// Why the use of a token does not count.
 #[derive(Debug, thiserror::Error)]
@@ -302,10 +300,6 @@ pub(super) fn roster_refusal(
     } else if roster.size() > MAX_ROSTER {
         "the roster is full: it remembers all hosts that ever came, also those that were removed; \
          a new cluster has room again"
-    } else if roster.size() > RELEASED_MAX_ROSTER && !request.abilities.has(Abilities::CLEANUP) {
-        "the cluster has had more hosts than this version of weft can read; install 0.4.0 or later"
-    } else if !request.abilities.has(Abilities::CONTAINMENT) && roster.needs_seals() {
-        "this version of weft would trust a host that was removed; install 0.6.0 or later"
     } else if roster.is_restored() {
         "this member was restored from a backup and has reached no other; run there: weft status"
     } else if !roster.is_member(me) {

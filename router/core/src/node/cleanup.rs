@@ -13,7 +13,6 @@ use crate::roster::Roster;
 use crate::store::Batch;
 use crate::sync::Sync;
 use crate::thresholds::Thresholds;
-use weft_model::objects::Abilities;
 use weft_model::{Now, WallMicros};
 
 /// How long equal digests show that this node is not cut off. A snapshot remembers older ones.
@@ -30,10 +29,9 @@ pub(super) struct Cleanup {
 
 impl Cleanup {
     /// Whether so many objects were removed lately that a command should sweep first.
-    pub(super) fn needs_room(&self, now: Now, replica: &Replica, peers: &Peers) -> bool {
+    pub(super) fn needs_room(&self, now: Now, replica: &Replica) -> bool {
         replica.catalog.sweepable() >= Thresholds::current().sweep_tombstones
             && now >= self.next_question
-            && peers.all_understand(Abilities::CLEANUP, replica)
     }
 
     pub(super) fn delay_next_question(&mut self, now: Now) {
@@ -103,10 +101,9 @@ pub(super) fn note_cut_off(now: Now, replica: &mut Replica, sync: &Sync) {
 }
 
 /// Whether the obsolete records of removed nodes are deleted. A young cluster has room for them,
-/// and `weft why` can then name the removed host of a container. While an older member exists, the
-/// others accept such records again, so that all agree.
+/// and `weft why` can then name the removed host of a container.
 pub(super) fn may_delete_removed(roster: &Roster) -> bool {
-    roster.is_old() && !roster.has_older_members() && !mutation::is_on(Mutation::KeepFormer)
+    roster.is_old() && !mutation::is_on(Mutation::KeepFormer)
 }
 
 /// Deletes the obsolete records of removed nodes, if that is permitted.

@@ -11,6 +11,7 @@ mod containment;
 #[cfg(feature = "deviations")]
 pub(super) mod deviate;
 mod events;
+mod levels;
 mod members;
 mod rehearsal;
 mod requests;
@@ -54,7 +55,7 @@ use crate::session::{MAX_HALF_OPEN, MAX_SESSIONS, SessionConfig, Sessions, Trust
 use crate::store::Stored;
 use crate::sync::{MAX_JOBS, Past, Sync, SyncEvent};
 use crate::vm::VmGeneration;
-use weft_model::objects::{Abilities, Endpoint};
+use weft_model::objects::Endpoint;
 use weft_model::path::Path;
 use weft_model::view::{Selection, View, drained_nodes};
 use weft_model::wire::{DataHeader, DatagramType, Message};
@@ -123,6 +124,7 @@ impl Cluster {
             secrets: meta.secrets.clone(),
             cipher: config.cipher,
             generation,
+            level: config.level,
             relay: config.relay,
             detours: config.detours,
             trusted_subnets: config.trusted_subnets.clone(),
@@ -247,10 +249,8 @@ impl Cluster {
         let endpoints = replica.catalog.endpoints(&hidden);
         let endpoints = view::validated(endpoints, replica, ring, lifecycle);
         let awaited = view::awaited(&hidden, replica, peers);
-        let abilities = peers.abilities(replica);
-        let announcing = view::announcing(&abilities, Abilities::PROJECTS);
-        let with_homes = view::announcing(&abilities, Abilities::HOMES);
-        let reservations = replica.catalog.reservations(&announcing);
+        let members = replica.member_ids().collect();
+        let reservations = replica.catalog.reservations(&members);
 
         let mut view = View {
             revision: self.changes.revision(),
@@ -269,11 +269,11 @@ impl Cluster {
             endpoints,
             services,
             names: replica.catalog.names(),
-            closed_ports: view::closed_ports(replica, &hidden, &abilities),
+            closed_ports: view::closed_ports(replica, &hidden),
             reservations,
-            projects: replica.catalog.projects(&announcing),
-            homes: replica.catalog.homes(&with_homes),
-            files: replica.catalog.files(&with_homes),
+            projects: replica.catalog.projects(&members),
+            homes: replica.catalog.homes(&members),
+            files: replica.catalog.files(&members),
             networks: self.occupancy.networks(replica, space),
             rules: replica.catalog.rules(),
             revoked_keys: replica.catalog.revoked_keys(),
@@ -283,7 +283,8 @@ impl Cluster {
             admissions: view::admissions(replica),
             blocked: view::blocked(replica, ring),
             vxlan: peers.carriers().view(),
-            abilities,
+            level: peers.levels().started(),
+            behind: peers.levels().behind(replica),
             clocks: clock_warnings(&self.clocks, replica),
             strains: peers.strains(replica),
             waits: all_waits(replica, peers, space),
@@ -380,12 +381,6 @@ impl Cluster {
             }
             Input::Queried { request, answer } => {
                 self.on_checked(now, request, &answer.map_or_else(Answer::No, Answer::Data));
-            }
-            Input::Conflicts(list) => {
-                let has_changed = self.upkeep.set_conflicts(list);
-                if has_changed {
-                    self.write_conflicts(now, out);
-                }
             }
             Input::Leave => self.leave(now, out),
             Input::Snapshot(random, vm) => self.on_snapshot(now, random, vm, out),

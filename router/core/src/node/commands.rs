@@ -53,6 +53,10 @@ pub(super) fn check_rights(command: &Command, rights: Rights) -> Result<(), Comm
             Rights::PUBLISH,
             "this host was invited without the right to publish ports",
         ),
+        Command::StartLevel(_) => (
+            Rights::INVITE,
+            "this host is a worker, and can't shut others out; use an administrator",
+        ),
         Command::MintToken(_) | Command::Call(..) => (
             Rights::INVITE,
             "this host was invited without the right to invite others; use an administrator",

@@ -19,8 +19,8 @@ use weft_model::carrier::EspState;
 use weft_model::control::TokenRequest;
 use weft_model::in_use::InUse;
 use weft_model::objects::{
-    AfterTheft, Announcement, BoundName, CheckResult, Endpoint, EndpointKind, Groups, NameSpec,
-    NetworkSpec, NetworkView, OccupiedPort, PolicyChange, PublicKey, PublishedPort, Service,
+    AfterTheft, Announcement, BoundName, CheckResult, Endpoint, EndpointKind, Groups, Level,
+    NameSpec, NetworkSpec, NetworkView, PolicyChange, PublicKey, PublishedPort, Service,
     ServiceSpec, WriteError,
 };
 use weft_model::path::Path;
@@ -49,6 +49,8 @@ pub struct NodeConfig {
     pub name: NodeName,
     /// Origin of `name`.
     pub named: Named,
+    /// [`Level::OURS`], except in simulations of other releases.
+    pub level: Level,
     /// Preferred AEAD. The shell knows whether the CPU accelerates AES.
     pub cipher: Cipher,
     /// Addresses on which the host serves published ports.
@@ -209,8 +211,6 @@ pub enum Input<'a> {
         /// Answer to the [`Question`](weft_model::diagnostics::Question), or why there is none.
         answer: Result<Vec<u8>, String>,
     },
-    /// Published ports that this host can't serve.
-    Conflicts(Vec<OccupiedPort>),
     /// Stop: notify the peers, then send [`Output::Left`].
     Leave,
 }
@@ -393,6 +393,8 @@ pub enum Command {
     RevokeKey(PublicKey),
     /// Enable or disable multicast in a network.
     SetMulticast(NetworkName, bool),
+    /// Start this node's level without these members, which are down.
+    StartLevel(Vec<String>),
     /// Create an invitation.
     MintToken(TokenRequest),
     /// Have the members in an invitation call these addresses for so long.
@@ -567,20 +569,17 @@ pub enum Request {
     /// Grant me all that you own of this block: I create a network from it.
     Block(Ipv4Net),
     /// Answer once your kernel selects backends according to all of my records up to this sequence.
-    /// Only for members with [`Abilities::HEALTH`](weft_model::objects::Abilities::HEALTH).
     InForce {
         /// Last sequence.
         upto: u64,
     },
-    /// Stop or resume new connections to this endpoint of yours. Only for members with
-    /// [`Abilities::HEALTH`](weft_model::objects::Abilities::HEALTH).
+    /// Stop or resume new connections to this endpoint of yours.
     Drain {
         id: EndpointId,
         /// False to end draining.
         begins: bool,
     },
-    /// Answer this encoded [`Question`](weft_model::diagnostics::Question). Only for members with
-    /// [`Abilities::DIAGNOSTICS`](weft_model::objects::Abilities::DIAGNOSTICS).
+    /// Answer this encoded [`Question`](weft_model::diagnostics::Question).
     Query(Vec<u8>),
     /// Send your call once to each of these addresses. This request gets no answer.
     Call { call: Call, at: Vec<SocketAddr> },

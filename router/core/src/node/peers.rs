@@ -4,10 +4,10 @@
 //! [`Peers`] owns the state machines for sessions, membership and carriers. Their events collect in
 //! [`PeerEvents`] until the caller takes them.
 
-mod abilities;
 mod addresses;
 mod carriers;
 mod large;
+mod levels;
 mod liveness;
 mod lost;
 mod numbers;
@@ -33,6 +33,7 @@ use crate::roster::Roster;
 use crate::session::transport::Transport;
 use crate::session::{Frame, SessionEvent, Sessions};
 use crate::store::{Batch, Stored};
+use levels::Levels;
 use numbers::Numbers;
 use outages::Outages;
 use reflexive::Reflexive;
@@ -62,6 +63,7 @@ pub(super) struct Peers {
     carriers: Carriers,
     events: PeerEvents,
     numbers: Numbers,
+    levels: Levels,
     outages: Outages,
     /// Sessions that still accept packets, by their local index.
     receivers: BTreeMap<u32, Arc<Transport>>,
@@ -84,7 +86,7 @@ pub(super) struct Peers {
 
 impl Peers {
     pub(super) fn new(
-        sessions: Sessions,
+        mut sessions: Sessions,
         membership: Membership,
         carriers: Carriers,
         replica: &Replica,
@@ -93,9 +95,12 @@ impl Peers {
     ) -> Self {
         let own_id = replica.id();
         let others: BTreeSet<NodeId> = replica.member_ids().filter(|id| *id != own_id).collect();
+        let started = stored.started_level();
+        sessions.set_lowest_level(started);
 
         Self {
             own_id,
+            levels: Levels::new(sessions.level(), started),
             sessions,
             membership,
             carriers,
@@ -262,6 +267,7 @@ impl Peers {
 
     pub(super) fn forget(&mut self, now: Now, id: NodeId) {
         self.membership.remove(now, id, &mut self.events.membership);
+        self.levels.forget(&id);
         if !mutation::is_on(Mutation::KeepSessions) {
             self.sessions.forget_peer(&id, &mut self.events.sessions);
         }

@@ -27,6 +27,7 @@ use crate::store::{Batch, Stored};
 use exempt::Exemptions;
 use observed::{Observations, Observed};
 use pending::{Requested, is_signed, pending_removals, still_pending, waits_only_for};
+use weft_model::objects::Liveness;
 use weft_model::warning::ClusterWarning;
 use weft_model::{NodeId, NodeName, Now, command};
 
@@ -211,7 +212,10 @@ impl Removals {
         for &id in roster.revoked().keys() {
             let is_new = self.seen.insert(id);
             if is_new {
-                let observed = Observed::of(peers.shown_liveness(&id), has_caught_up);
+                let observed = match peers.shown_liveness(&id) {
+                    Liveness::Down if !peers.seems_dead(&id) => Observed::Running,
+                    liveness => Observed::of(liveness, has_caught_up),
+                };
                 self.observations.note(id, observed, &mut batch);
             }
         }
@@ -231,7 +235,9 @@ impl Removals {
         let mut stolen = replica.catalog.pending_rekeys(by);
         stolen.retain(|id| roster.is_member(id) && roster.is_worker(id));
         if !stolen.is_empty()
-            && waits_only_for(by, replica, |id| stolen.contains(id) || peers.is_down(id))
+            && waits_only_for(by, replica, |id| {
+                stolen.contains(id) || peers.seems_dead(id)
+            })
         {
             return true;
         }
@@ -240,7 +246,7 @@ impl Removals {
             Observed::Down => true,
             Observed::Running => false,
             // All witnesses may have been replaced since, and dead hosts must remain removable.
-            Observed::Unknown => waits_only_for(by, replica, |id| peers.is_down(id)),
+            Observed::Unknown => waits_only_for(by, replica, |id| peers.seems_dead(id)),
         }
     }
 

@@ -16,8 +16,7 @@ use crate::mutation::Mutation;
 use crate::roster::{Rights, Roster};
 use crate::store::Batch;
 use weft_model::objects::{
-    Abilities, Endpoint, Kind, Object, Service, Vote, WriteError, default_network, endpoint_key,
-    label_key,
+    Endpoint, Kind, Object, Service, Vote, WriteError, default_network, endpoint_key, label_key,
 };
 use weft_model::warning::Node;
 use weft_model::{AddressPlan, EndpointId, ErrorKind, NetworkName, NodeId, WallMicros, warning};
@@ -144,15 +143,11 @@ impl Replica {
         self.catalog.prune(&self.meta.roster)
     }
 
-    /// Keeps the roster short while a member's version can't read a long one. A member without a
-    /// record counts as new: an old version could not have joined with a long roster.
-    pub(super) fn limit_roster(&mut self) {
-        let has_older = self
-            .roster()
-            .members()
-            .filter_map(|member| self.catalog.node(&member.id))
-            .any(|info| !Abilities(info.caps).has(Abilities::CLEANUP));
-        self.meta.roster.set_older_members(has_older);
+    /// Members without a record of their own. A thief may have admitted them for later use.
+    pub(super) fn never_started(&self) -> Vec<String> {
+        let mut ids: Vec<NodeId> = self.member_ids().collect();
+        ids.retain(|id| *id != self.id() && self.catalog.node(id).is_none());
+        self.sorted_names(&ids)
     }
 
     /// Quotes an error of another node, without control characters, which could change the

@@ -25,7 +25,6 @@ use ipnet::Ipv4Net;
 
 use super::entry::meta::Meta;
 use super::io::Request;
-use super::peers::Peers;
 use super::purpose::{AttachRequest, Reuse};
 use super::replica::Replica;
 use super::requests::Caller;
@@ -34,9 +33,9 @@ use crate::ipam::{Allocator, ExactError, Interval, Ring};
 use crate::store::{Batch, Stored};
 use destroyed::Destroyed;
 use inheritance::Unfinished;
-use ownership::{Ownership, are_workers_restricted};
+use ownership::Ownership;
 use succession::Succession;
-use weft_model::objects::{Confirmation, Grant, Kind};
+use weft_model::objects::{Confirmation, Kind};
 use weft_model::{AddressPlan, EndpointId, NetworkName, NodeId, Now};
 
 /// Shortest time between two sets of voters, so that ten hosts that join together need one new set,
@@ -78,7 +77,6 @@ pub(super) struct Space {
     is_restricted: bool,
     /// See [`Ownership`].
     unconfirmed: Vec<Confirmation>,
-    copies: Vec<Grant>,
     /// Revision of grants and votes, and digest and revision of the roster, for which the ring was
     /// checked.
     checked: Option<(u64, u64, u64)>,
@@ -125,7 +123,6 @@ impl Space {
             allocator,
             is_restricted: false,
             unconfirmed: Vec::new(),
-            copies: Vec::new(),
             checked: None,
             computed_from: None,
             counted_without: None,
@@ -240,9 +237,9 @@ impl Space {
         self.allocator.expire(now)
     }
 
-    /// Whether released addresses rest, and all live members are able to confirm their [`Reuse`].
-    pub(super) fn can_reuse(&self, net: &Ipv4Net, replica: &Replica, peers: &Peers) -> bool {
-        self.allocator.has_resting(net) && peers.confirming(replica) == peers.alive()
+    /// Whether released addresses rest, and wait for their [`Reuse`].
+    pub(super) fn can_reuse(&self, net: &Ipv4Net) -> bool {
+        self.allocator.has_resting(net)
     }
 
     pub(super) fn end_rest(&mut self, reuse: &Reuse) -> Batch {
@@ -297,17 +294,14 @@ impl Space {
         (owners_changed, batch)
     }
 
-    /// Whether [`Self::take_duties`] has any.
+    /// Whether [`Self::take_unconfirmed`] has any.
     pub(super) fn awaits_administrator(&self) -> bool {
-        self.is_restricted && !(self.unconfirmed.is_empty() && self.copies.is_empty())
+        self.is_restricted && !self.unconfirmed.is_empty()
     }
 
     /// Returns the records that one administrator must write for workers' grants.
-    pub(super) fn take_duties(&mut self) -> (Vec<Confirmation>, Vec<Grant>) {
-        (
-            std::mem::take(&mut self.unconfirmed),
-            std::mem::take(&mut self.copies),
-        )
+    pub(super) fn take_unconfirmed(&mut self) -> Vec<Confirmation> {
+        std::mem::take(&mut self.unconfirmed)
     }
 
     pub(super) fn is_only_reserved(&self, ip: Ipv4Addr) -> bool {
@@ -316,7 +310,7 @@ impl Space {
 
     /// Computes the ring again if anything that it depends on changed.
     fn update_ring(&mut self, meta: &Meta, catalog: &Catalog) -> bool {
-        let is_restricted = are_workers_restricted(&meta.roster, catalog);
+        let is_restricted = meta.roster.restricts_workers();
         if self.is_restricted != is_restricted {
             self.is_restricted = is_restricted;
             self.checked = None;
@@ -336,7 +330,6 @@ impl Space {
             self.computed_from = made_of;
             let ownership = Ownership::of(meta, catalog);
             self.unconfirmed = ownership.unconfirmed;
-            self.copies = ownership.copies;
             let before = std::mem::replace(&mut self.ring, ownership.ring);
             if before != self.ring {
                 self.former_ring.get_or_insert(before);

@@ -1,15 +1,14 @@
 //! Timers and results of a member's periodic work.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::io::Output;
 use super::replica::Replica;
 use crate::catalog::{Duplicate, Written};
 use crate::clocks::{Clocks, TOLERANCE};
-use weft_model::objects::{OccupiedPort, PublishConflict, conflict_key};
+use weft_model::Now;
 use weft_model::warning::{ClusterWarning, Named};
-use weft_model::{Now, Proto};
 
 /// How often checks of the whole catalog run while it changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,8 +25,6 @@ pub(super) struct Upkeep {
     vips_are_unique: bool,
     /// Warnings that were sent and are not repeated.
     sent: BTreeSet<ClusterWarning>,
-    /// Published ports that this host can't serve.
-    conflicts: Vec<OccupiedPort>,
 }
 
 impl Upkeep {
@@ -38,7 +35,6 @@ impl Upkeep {
             stamps_corrected: false,
             vips_are_unique: false,
             sent: BTreeSet::new(),
-            conflicts: Vec::new(),
         }
     }
 
@@ -139,46 +135,5 @@ impl Upkeep {
                 self.warn_once(ClusterWarning::ImpossibleVip { service, vip }, out);
             }
         }
-    }
-
-    /// Returns whether the list has changed.
-    pub(super) fn set_conflicts(&mut self, list: Vec<OccupiedPort>) -> bool {
-        let has_changed = list != self.conflicts;
-        self.conflicts = list;
-        has_changed
-    }
-
-    /// Returns the keys of this node's outdated records of port conflicts, and the records to
-    /// write.
-    pub(super) fn conflict_records(
-        &self,
-        replica: &Replica,
-    ) -> (Vec<Vec<u8>>, Vec<PublishConflict>) {
-        let node = replica.id();
-        let owners: BTreeMap<(Proto, u16), String> = self
-            .conflicts
-            .iter()
-            .map(|taken| ((taken.proto, taken.port), taken.owner.clone()))
-            .collect();
-
-        let stale = replica
-            .catalog
-            .conflicts(&BTreeSet::new())
-            .into_iter()
-            .filter(|conflict| {
-                conflict.node == node && !owners.contains_key(&(conflict.proto, conflict.port))
-            })
-            .map(|conflict| conflict_key(conflict.proto, conflict.port))
-            .collect();
-        let current = owners
-            .into_iter()
-            .map(|((proto, port), owner)| PublishConflict {
-                node,
-                proto,
-                port,
-                owner,
-            })
-            .collect();
-        (stale, current)
     }
 }

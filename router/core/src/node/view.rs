@@ -14,7 +14,7 @@ use crate::ipam::Ring;
 use crate::roster::Rights;
 use crate::session::SessionInfo;
 use weft_model::layout::IPV6_MIN_MTU;
-use weft_model::objects::{Abilities, ClosedPorts, Endpoint, Liveness, Member};
+use weft_model::objects::{ClosedPorts, Endpoint, Liveness, Member};
 use weft_model::path::Path;
 use weft_model::view::{Admitted, Away, Blocked, PeerView};
 use weft_model::{EndpointId, Generation, NodeId, Now, PeerNumber, wire};
@@ -47,33 +47,13 @@ pub(super) fn admissions(replica: &Replica) -> BTreeMap<NodeId, Admitted> {
     admitted.collect()
 }
 
-/// Members whose version keeps the records of this ability up to date.
-pub(super) fn announcing(
-    abilities: &BTreeMap<NodeId, Abilities>,
-    needed: Abilities,
-) -> BTreeSet<NodeId> {
-    let able = abilities.iter().filter(|(_, of)| of.has(needed));
-    able.map(|(id, _)| *id).collect()
-}
-
-/// The ports that running members close, from the records that each one's version maintains.
+/// The ports that running members close.
 pub(super) fn closed_ports(
     replica: &Replica,
     hidden: &BTreeSet<NodeId>,
-    abilities: &BTreeMap<NodeId, Abilities>,
 ) -> Vec<(NodeId, ClosedPorts)> {
-    let has_table = |id: &NodeId| {
-        abilities
-            .get(id)
-            .is_some_and(|of| of.has(Abilities::PORT_TABLE))
-    };
-    let current = replica.catalog.closed_ports();
-    let current = current.filter(|(id, _)| has_table(id) && !hidden.contains(id));
-
-    let released = replica.catalog.conflicts(hidden).into_iter();
-    let released = released.filter(|conflict| !has_table(&conflict.node));
-    current
-        .chain(released.map(|conflict| (conflict.node, conflict.decode())))
+    let all = replica.catalog.closed_ports();
+    all.filter(|(id, _)| replica.roster().is_member(id) && !hidden.contains(id))
         .collect()
 }
 
@@ -144,7 +124,7 @@ pub(super) fn peer_views(now: Now, peers: &Peers) -> Vec<PeerView> {
                     .map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
                 handshake_age_millis: session
                     .and_then(|session| u64::try_from(session.handshake_age(now).as_millis()).ok()),
-                post_quantum: session.map(|session| session.is_post_quantum),
+                post_quantum: session.map(|_| true),
                 is_idle: peers.membership().is_sparse()
                     && peers.liveness(&id) == Liveness::Alive
                     && peers.sessions().is_at_rest(&id),

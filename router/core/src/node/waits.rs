@@ -9,9 +9,10 @@ use super::replica::Replica;
 use super::space::Space;
 use crate::mutation;
 use crate::mutation::Mutation;
-use weft_model::objects::{Abilities, size_of};
+use crate::roster::MAX_LINKS;
+use weft_model::PeerNumber;
+use weft_model::objects::size_of;
 use weft_model::waits::{Limit, Usage, Wait};
-use weft_model::{NodeId, PeerNumber};
 
 pub(super) fn usage_of_limits(replica: &Replica, space: &Space) -> Vec<Usage> {
     let roster = replica.roster();
@@ -24,7 +25,7 @@ pub(super) fn usage_of_limits(replica: &Replica, space: &Space) -> Vec<Usage> {
         Usage::new(
             Limit::RosterRecords,
             roster.chain_len(&replica.id()) as usize,
-            roster.max_own_links() as usize,
+            MAX_LINKS as usize,
         ),
         Usage::new(Limit::Peers, peers, PeerNumber::MAX.0.into()),
         Usage {
@@ -58,22 +59,6 @@ pub(super) fn all_waits(replica: &Replica, peers: &Peers, space: &Space) -> Vec<
         }
     }
 
-    waits.extend(cleanup_wait(replica, peers));
     waits.extend(space.address_waits());
     waits
-}
-
-/// Returns the wait if this node's log fills up with tombstones that it can't delete.
-fn cleanup_wait(replica: &Replica, peers: &Peers) -> Option<Wait> {
-    if !replica.catalog.is_filling(&replica.id()) {
-        return None;
-    }
-
-    let (silent, older): (Vec<NodeId>, Vec<NodeId>) = peers
-        .lacking(Abilities::CLEANUP, replica)
-        .into_iter()
-        .partition(|id| peers.is_down(id));
-    let silent = replica.unique_names(&silent);
-    let older = replica.unique_names(&older);
-    (!silent.is_empty() || !older.is_empty()).then_some(Wait::CleanupWaits { silent, older })
 }

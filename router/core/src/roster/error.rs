@@ -27,10 +27,7 @@ pub enum RosterError {
     /// later.
     #[error("{0} has admitted too many nodes; try again in an hour")]
     TooMany(NodeId),
-    #[error(
-        "this host has signed as many roster records as all members accept; upgrade weft on older \
-         hosts, or use another host"
-    )]
+    #[error("this host has signed as many roster records as a host may; use another host")]
     Full,
     #[error(
         "this host was restored from a backup and is not up to date yet, so this could divide the \

@@ -8,33 +8,13 @@ use weft_model::{ClusterId, NodeId, WallMicros};
 const WORKER_LINKS: usize = 64;
 const WORKER_LINKS_PER_REMOVAL: usize = 4;
 /// Limit of one issuer's records.
-const MAX_LINKS: u32 = 65_536;
-/// Limit of one issuer's records on hosts with weft 0.3.0 or older.
-const RELEASED_MAX_LINKS: u32 = 4096;
+pub(crate) const MAX_LINKS: u32 = 65_536;
 /// Limit of the new nodes per hour that one other issuer may admit, or the number of members if
 /// that is larger. So a stolen key can't flood the cluster with members before somebody notices.
 const ADMITS_PER_HOUR: usize = 64;
 pub(super) const HOUR_MICROS: u64 = 3_600_000_000;
 
 impl Roster {
-    /// Limits this node's own records to the number that all members accept.
-    pub(crate) fn set_older_members(&mut self, has_older: bool) {
-        self.has_older_members = has_older;
-    }
-
-    pub(crate) fn has_older_members(&self) -> bool {
-        self.has_older_members
-    }
-
-    /// Limit of the records that this node may sign.
-    pub(crate) fn max_own_links(&self) -> u32 {
-        if self.has_older_members {
-            RELEASED_MAX_LINKS
-        } else {
-            MAX_LINKS
-        }
-    }
-
     /// Checks whether this record may continue its issuer's chain.
     pub(super) fn check(&mut self, link: &Link) -> Result<(), RosterError> {
         if matches!(link.body, Body::Found(..)) {

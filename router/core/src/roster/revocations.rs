@@ -187,17 +187,6 @@ impl Roster {
         after.members != self.verdict.members || after.revoked != self.verdict.revoked
     }
 
-    /// Whether a version without seals would take a removed node for a member.
-    pub(crate) fn needs_seals(&self) -> bool {
-        if self.verdict.sealed.is_empty() {
-            return false;
-        }
-
-        let is_seal = |link: &Link| matches!(link.body, Body::Note(Note::Seal(_)));
-        let older = self.verdict_of(self.valid_links().filter(|link| !is_seal(link)));
-        older.members.keys().any(|id| !self.is_member(id))
-    }
-
     /// The verdict if `issuer` signed this record now.
     fn verdict_with(&self, issuer: &NodeId, body: Body) -> Verdict {
         let unsigned = Link {

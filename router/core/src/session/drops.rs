@@ -18,6 +18,8 @@ pub enum DropReason {
     BadHandshake,
     /// The sender is no member, or not the node that it claims to be.
     NotAMember,
+    /// The sender's version is too old for the cluster.
+    TooOld,
     /// The handshake is a replay, or older than the last one.
     Stale,
     /// The handshake has waited too long on this host.

@@ -11,7 +11,7 @@ use super::transport::Transport;
 use crate::crypto::Cipher;
 use crate::secrets::Secrets;
 use crate::vm::VmGeneration;
-use weft_model::objects::Abilities;
+use weft_model::objects::Level;
 use weft_model::path::Path;
 use weft_model::underlay::UnderlayAddr;
 use weft_model::wire::{ECHO_REPLY, ECHO_REQUEST, Message};
@@ -28,6 +28,8 @@ pub struct SessionConfig {
     pub cipher: Cipher,
     /// Generation of this start.
     pub generation: Generation,
+    /// Level that this node announces.
+    pub level: Level,
     /// Relay datagrams of others.
     pub relay: bool,
     /// Leave a path that works for a clearly better one.
@@ -92,6 +94,12 @@ pub enum SessionEvent {
         /// At most [`MAX_RELAYED`](weft_model::wire::MAX_RELAYED) bytes. Only probes that measure
         /// the path MTU may be longer.
         datagram: Vec<u8>,
+    },
+    /// A peer has proven its level in a handshake, whether or not that leads to a session.
+    Announced {
+        peer: NodeId,
+        generation: Generation,
+        level: Level,
     },
     /// A handshake was responded to, so datagrams for this transport may arrive. Decrypt them, but
     /// don't encrypt with it yet.
@@ -192,9 +200,6 @@ pub struct SessionInfo {
     pub established: Now,
     pub generation: Generation,
     pub capabilities: Capabilities,
-    pub abilities: Abilities,
-    /// The keys also depend on an ML-KEM exchange. False if the peer runs an earlier version.
-    pub is_post_quantum: bool,
     pub transport: Arc<Transport>,
     /// The peer owes a reply.
     pub silent: bool,

@@ -4,7 +4,7 @@
 //!
 //! | type | field |
 //! |---|---|
-//! | 1 | [`Abilities`] of the sender, big endian |
+//! | 1 | [`Level`] of the sender, big endian |
 //! | 2 | for joining nodes: the cluster's range, as address (4 bytes) and prefix length (1) |
 //! | 3 | id of the sender's [key share](super::hybrid) (16 bytes) |
 //!
@@ -15,21 +15,20 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 
 use super::hybrid::ShareId;
-use weft_model::objects::Abilities;
+use weft_model::objects::Level;
 
-const ABILITIES: u8 = 1;
+const LEVEL: u8 = 1;
 const RANGE: u8 = 2;
 const SHARE: u8 = 3;
 
-/// Fields that this version sends.
-pub(super) fn ours() -> Vec<u8> {
-    field(ABILITIES, &Abilities::OURS.0.to_be_bytes())
+pub(super) fn of_level(level: Level) -> Vec<u8> {
+    field(LEVEL, &level.to_bits().to_be_bytes())
 }
 
-/// Abilities of the sender; none if the field is missing.
-pub(super) fn abilities(extra: &[u8]) -> Abilities {
-    let bytes = find(extra, ABILITIES).and_then(|value| value.first_chunk());
-    Abilities(bytes.map_or(0, |bytes| u32::from_be_bytes(*bytes)))
+/// Level of the sender.
+pub(super) fn level(extra: &[u8]) -> Level {
+    let bytes = find(extra, LEVEL).and_then(|value| value.first_chunk());
+    Level::from_bits(bytes.map_or(0, |bytes| u32::from_be_bytes(*bytes)))
 }
 
 /// Field that announces a key share, with the bytes that the share lacks.
@@ -91,27 +90,21 @@ mod tests {
     fn a_joining_node_reads_the_range() {
         let net: Ipv4Net = "10.48.0.0/12".parse().unwrap();
         assert_eq!(range(&with_range(&net)), Some(net));
-        assert_eq!(range(&ours()), None);
+        assert_eq!(range(&of_level(Level::OURS)), None);
         assert_eq!(range(&field(RANGE, &[10, 48, 0, 0, 33])), None);
         assert_eq!(range(&field(RANGE, &[10, 48])), None);
     }
 
     #[test]
     fn unknown_fields_are_skipped() {
-        assert_eq!(abilities(&ours()), Abilities::OURS);
         let later = [
             field(9, b"of a later version"),
-            field(ABILITIES, &[0, 0, 0, 3, 7]),
+            field(LEVEL, &[5, 0xf1, 0xff, 0xff, 7]),
         ]
         .concat();
-        assert_eq!(abilities(&later), Abilities(3));
-        assert_eq!(
-            abilities(&[]),
-            Abilities(0),
-            "the first version sends nothing"
-        );
-        for cut in 0..later.len() - 5 {
-            assert_eq!(abilities(&later[..cut]), Abilities(0));
+        assert_eq!(level(&later), Level(9));
+        for cut in 0..later.len() {
+            assert!(level(&later[..cut]) < Level::PREVIOUS);
         }
     }
 }

@@ -99,7 +99,7 @@ impl<'a> Parties<'a> {
 
 impl KeyOffer {
     pub fn new(random: &mut Random) -> Self {
-        Self(Offer::new(random).expect("this is the current version"))
+        Self(Offer::new(random).expect("a public key is longer than a share"))
     }
 
     /// Returns the payload of an initiation with the announcement of this key in place of another
@@ -147,8 +147,7 @@ fn parse(key_share: &[u8]) -> Option<Share> {
     Share::parse(key_share.get(..key_share.len().checked_sub(MACS)?)?)
 }
 
-/// Returns the payload of an initiation without the announcement of a key share, as earlier
-/// versions send it.
+/// Returns the payload of an initiation without the announcement of a key share.
 pub fn without_key(init: &[u8]) -> Option<Vec<u8>> {
     let mut payload: InitPayload = wire::decode(init).ok()?;
     payload.extra = extra::without_share(&payload.extra);

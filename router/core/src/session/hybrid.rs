@@ -17,11 +17,9 @@
 //!
 //! INVARIANT: a share counts only if an encrypted Noise message names it by its hash, and without
 //! the share there is no session. So an attacker who drops or replaces shares prevents a session,
-//! but does not get a weaker one. Only a Noise message without the field, from an earlier version,
-//! results in a session without ML-KEM.
+//! but does not get a weaker one.
 //!
-//! A key share looks like a response to handshake 0, which does not exist. Earlier versions ignore
-//! such a response, whereas an unknown type of datagram makes them close a TCP connection.
+//! A key share looks like a response to handshake 0, which does not exist.
 
 use std::collections::VecDeque;
 
@@ -33,7 +31,6 @@ use super::{SessionEvent, Sessions, extra};
 use crate::crypto::Random;
 use crate::crypto::kem::{self, CIPHERTEXT, PUBLIC_KEY, PrivateKey};
 use weft_model::digest::sha256;
-use weft_model::objects::older;
 use weft_model::path::Path;
 use weft_model::wire::DatagramType;
 use weft_model::{NodeId, Now, Secret};
@@ -76,12 +73,7 @@ pub(super) struct Share(Box<[u8; SHARE]>);
 pub(super) struct EarlyShares(VecDeque<(ShareId, Share)>);
 
 impl Offer {
-    /// `None` if this node acts as an earlier version.
     pub(super) fn new(random: &mut Random) -> Option<Self> {
-        if !older::is_current() {
-            return None;
-        }
-
         let key = PrivateKey::generate(random);
         let public = key.public();
         let (head, rest) = public.split_first_chunk()?;
@@ -113,10 +105,10 @@ impl Accepted {
     }
 }
 
-/// Id of the share that a Noise message announces. `None` if the sender runs an earlier version.
+/// Id of the share that a Noise message announces.
 pub(super) fn announced(extra: &[u8]) -> Option<ShareId> {
     let (id, _) = extra::share(extra)?;
-    older::is_current().then_some(*id)
+    Some(*id)
 }
 
 impl Share {
@@ -170,11 +162,10 @@ impl Sessions {
         let peer = arrived.payload.node;
         let link = self.links.get_mut(&peer).ok_or(DropReason::Full)?;
         let extra = &arrived.payload.extra;
-        let announced = announced(extra);
-        link.accepted
-            .take_if(|accepted| Some(accepted.to) != announced);
+        let id = announced(extra).ok_or(DropReason::BadHandshake)?;
+        link.accepted.take_if(|accepted| accepted.to != id);
 
-        if let (Some(id), None) = (announced, &link.accepted) {
+        if link.accepted.is_none() {
             let Some(share) = self.early.take(&id) else {
                 link.incomplete = Some(Incomplete {
                     arrived,
@@ -201,17 +192,18 @@ impl Sessions {
         out: &mut Vec<SessionEvent>,
     ) -> Result<(), DropReason> {
         let link = self.links.get_mut(&peer).ok_or(DropReason::Full)?;
-        let mut secret = None;
-        if let (Some(id), Some(offer)) = (announced(&answer.payload.extra), &link.offer) {
-            let Some(share) = self.early.take(&id) else {
-                attempt.answer = Some(answer);
-                link.attempts.push(attempt);
-                return Ok(());
-            };
-            secret = Some(offer.open(&share));
-        }
+        let (Some(id), Some(offer)) = (announced(&answer.payload.extra), &link.offer) else {
+            self.registry.release(attempt.index);
+            return Err(DropReason::BadHandshake);
+        };
+        let Some(share) = self.early.take(&id) else {
+            attempt.answer = Some(answer);
+            link.attempts.push(attempt);
+            return Ok(());
+        };
 
-        self.establish(now, peer, attempt, answer, secret.as_ref(), out);
+        let secret = offer.open(&share);
+        self.establish(now, peer, attempt, answer, &secret, out);
         Ok(())
     }
 
@@ -255,7 +247,7 @@ mod tests {
         assert!(offer.open(&accepted.share) == accepted.secret);
         let other = Accepted::new(&offer.field, &offer.share, &mut random).unwrap();
         assert!(offer.open(&other.share) != accepted.secret);
-        assert!(Accepted::new(&extra::ours(), &offer.share, &mut random).is_none());
+        assert!(Accepted::new(&[], &offer.share, &mut random).is_none());
     }
 
     #[test]

@@ -21,7 +21,7 @@ use super::{MAX_HALF_OPEN, SessionEvent, Sessions, Trust, extra, link_at};
 use weft_model::path::Path;
 use weft_model::underlay::UnderlayAddr;
 use weft_model::wire::{MAX_DATAGRAM, MAX_RELAYED};
-use weft_model::{NodeId, Now, Secret};
+use weft_model::{Generation, NodeId, Now, Secret};
 
 /// Tries along each path after which a handshake counts towards the host's budget.
 const FREE_ROUNDS: u32 = 3;
@@ -215,7 +215,7 @@ impl Sessions {
                 Form::Complete | Form::Broadcast => trust.admit_chain(&self.registry.me),
                 Form::Knock => Vec::new(),
             },
-            extra: extra::ours(),
+            extra: extra::of_level(self.config.level),
         };
         let offer = link.offer.as_ref();
         if let Some(offer) = offer {
@@ -324,12 +324,15 @@ impl Sessions {
         }
 
         let insists = me < peer
+            && !link.attempts.is_empty()
             && link
                 .dial
                 .is_some_and(|dial| now.since(dial.since) < INSIST_TIME);
-        if insists && !link.attempts.is_empty() {
+        let is_untried = link.attempts.iter().all(|attempt| attempt.to != from);
+        self.check_level(peer, generation, &arrived.payload.extra, out)?;
+        if insists {
             // The peer is alive at this address, so send our own initiation there.
-            if link.attempts.iter().all(|attempt| attempt.to != from) {
+            if is_untried {
                 self.initiate(now, &peer, Some(from), trust, out);
             }
             return Err(DropReason::Yielded);
@@ -339,6 +342,26 @@ impl Sessions {
             return Err(DropReason::Full);
         }
         self.respond(now, from, arrived, out)
+    }
+
+    /// Reports the level in an authenticated handshake, and refuses one that is too low.
+    fn check_level(
+        &self,
+        peer: NodeId,
+        generation: Generation,
+        extra: &[u8],
+        out: &mut Vec<SessionEvent>,
+    ) -> Result<(), DropReason> {
+        let level = extra::level(extra);
+        out.push(SessionEvent::Announced {
+            peer,
+            generation,
+            level,
+        });
+        if level < self.lowest_level {
+            return Err(DropReason::TooOld);
+        }
+        Ok(())
     }
 
     fn check_initiator(
@@ -376,19 +399,15 @@ impl Sessions {
         let peer = arrived.payload.node;
         let remote_index = arrived.index;
         let capabilities = arrived.payload.capabilities;
-        let abilities = extra::abilities(&arrived.payload.extra);
         let generation = arrived.payload.generation;
 
         let mut payload = self.response(None);
         let link = self.links.get_mut(&peer).ok_or(DropReason::Full)?;
-        let accepted = link.accepted.as_ref();
-        if let Some(accepted) = accepted {
-            payload
-                .extra
-                .extend(extra::of_share(&accepted.share.id(), &[]));
-        }
-        let share = accepted.map(|accepted| accepted.share.to_datagram(&arrived.macs));
-        let secret = accepted.map(|accepted| &accepted.secret);
+        let accepted = link.accepted.as_ref().ok_or(DropReason::BadHandshake)?;
+        let field = extra::of_share(&accepted.share.id(), &[]);
+        payload.extra.extend(field);
+        let share = accepted.share.to_datagram(&arrived.macs);
+        let secret = Some(&accepted.secret);
 
         let index = self.registry.draw(peer);
         let answer = self.context.answer(arrived, index, &payload, secret);
@@ -399,20 +418,12 @@ impl Sessions {
 
         let transport = Transport::new(peer, index, remote_index, &keys);
         let transport = Arc::new(transport.within(self.config.vm));
-        let live = Live::new(
-            transport.clone(),
-            false,
-            now,
-            generation,
-            capabilities,
-            abilities,
-        )
-        .post_quantum(share.is_some());
+        let live = Live::new(transport.clone(), false, now, generation, capabilities);
 
         link.yield_dial(now);
         link.add_pending(Pending { live, from }, &mut self.registry, out);
         out.push(SessionEvent::Accepting { peer, transport });
-        for datagram in std::iter::once(datagram).chain(share) {
+        for datagram in [datagram, share] {
             out.push(SessionEvent::send(from, peer, datagram));
         }
         Ok(())
@@ -425,7 +436,7 @@ impl Sessions {
             instance: self.instance,
             capabilities: self.capabilities(),
             refusal,
-            extra: extra::ours(),
+            extra: extra::of_level(self.config.level),
         }
     }
 
@@ -473,6 +484,8 @@ impl Sessions {
         if is_copy {
             out.push(SessionEvent::CloneSuspected { peer });
         }
+        self.check_level(peer, payload.generation, &payload.extra, out)
+            .inspect_err(|_| self.registry.release(index))?;
         let answer = Answer {
             remote_index,
             payload,
@@ -488,7 +501,7 @@ impl Sessions {
         peer: NodeId,
         attempt: Attempt,
         answer: Answer,
-        shared: Option<&Secret<32>>,
+        shared: &Secret<32>,
         out: &mut Vec<SessionEvent>,
     ) {
         let Some(link) = self.links.get_mut(&peer) else {
@@ -500,9 +513,8 @@ impl Sessions {
             from,
         } = answer;
 
-        let abilities = extra::abilities(&payload.extra);
         let cipher = Capabilities::new(self.config.cipher).agree(&payload.capabilities);
-        let keys = attempt.noise.into_keys(cipher, shared);
+        let keys = attempt.noise.into_keys(cipher, Some(shared));
         let transport = Transport::new(peer, attempt.index, remote_index, &keys);
         let transport = Arc::new(transport.within(self.config.vm));
         let live = Live::new(
@@ -511,9 +523,7 @@ impl Sessions {
             now,
             payload.generation,
             payload.capabilities,
-            abilities,
-        )
-        .post_quantum(shared.is_some());
+        );
 
         // If the response came from the address that the initiation went to, the kernel uses the
         // right source address as well.

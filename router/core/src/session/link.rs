@@ -36,7 +36,6 @@ use super::timers::{Dial, KEEP_REPLACED, KEEPALIVE_BUSY, OUTAGE, SIMULTANEOUS, Y
 use super::transport::{Counters, Transport};
 use crate::path::distance::Distance;
 use crate::path::paths::Paths;
-use weft_model::objects::Abilities;
 use weft_model::path::Path;
 use weft_model::wire::FrameKind;
 use weft_model::{Generation, NodeId, Now};
@@ -60,8 +59,6 @@ pub(super) struct Live {
     pub(super) since: Now,
     pub(super) generation: Generation,
     pub(super) capabilities: Capabilities,
-    pub(super) abilities: Abilities,
-    pub(super) is_post_quantum: bool,
     /// Counters at the last check.
     seen: Counters,
 }
@@ -84,7 +81,6 @@ impl Live {
         since: Now,
         generation: Generation,
         capabilities: Capabilities,
-        abilities: Abilities,
     ) -> Self {
         Self {
             transport,
@@ -92,17 +88,7 @@ impl Live {
             since,
             generation,
             capabilities,
-            abilities,
-            is_post_quantum: false,
             seen: Counters::default(),
-        }
-    }
-
-    /// Sets whether the keys depend on an ML-KEM exchange.
-    pub(super) fn post_quantum(self, is_post_quantum: bool) -> Self {
-        Self {
-            is_post_quantum,
-            ..self
         }
     }
 

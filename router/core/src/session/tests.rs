@@ -153,6 +153,7 @@ struct Net {
 
 fn config(generation: u64) -> SessionConfig {
     SessionConfig {
+        level: weft_model::objects::Level::OURS,
         cluster: ClusterId([1; 16]),
         secrets: Secret::new(SECRET).into(),
         cipher: Cipher::Aes256Gcm,

@@ -18,7 +18,7 @@ use weft_inspect::uplinks;
 use weft_model::NodeId;
 use weft_model::control::{Status, TokenReply, TokenRequest};
 use weft_model::objects::{
-    Abilities, AfterTheft, EndpointRow, NameRow, NetworkRow, NodeRow, Rekeying, RemoveRequest,
+    AfterTheft, EndpointRow, LevelRequest, NameRow, NetworkRow, NodeRow, Rekeying, RemoveRequest,
     Removed, Service, ServiceRow,
 };
 use weft_model::view::View;
@@ -185,21 +185,12 @@ impl Daemon {
     }
 
     pub(crate) async fn token(&self, request: TokenRequest) -> Result<TokenReply, ApiError> {
-        let is_restricted = request.no_invite || request.no_publish;
         match self.core.command(Command::MintToken(request)).await? {
             Reply::Token(token) => {
-                let mut warnings = Vec::new();
-                if is_restricted {
-                    warnings.extend(older_hosts_warning(&*self.core.current_view()?));
-                }
                 let note = Token::parse(&token)
                     .ok()
                     .and_then(|token| token.body().lack_of_addresses());
-                Ok(TokenReply {
-                    token,
-                    warnings,
-                    note,
-                })
+                Ok(TokenReply { token, note })
             }
             other => Err(unexpected(&other)),
         }
@@ -256,6 +247,12 @@ impl Daemon {
     pub(crate) async fn rekey(&self) -> Result<Rekeying, ApiError> {
         self.core.command(Command::ReplaceSecret).await?;
         self.await_new_secret().await
+    }
+
+    pub(crate) async fn start_level(&self, request: LevelRequest) -> Result<(), ApiError> {
+        let command = Command::StartLevel(request.without);
+        self.core.command(command).await?;
+        Ok(())
     }
 
     async fn after_theft(&self, node: NodeId) -> Result<AfterTheft, ApiError> {
@@ -320,17 +317,4 @@ impl Daemon {
             format!("can't remove everything: {}", errors.join("; ")),
         ))
     }
-}
-
-/// Names the hosts that a restricted host can deceive.
-fn older_hosts_warning(view: &View) -> Option<String> {
-    let older = view.lacking(Abilities::CONTAINMENT);
-    let names: Vec<&str> = older.map(|member| member.name.as_str()).collect();
-    (!names.is_empty()).then(|| {
-        format!(
-            "a compromised host can get around these restrictions until all hosts run weft 0.6.0; \
-             upgrade: {}",
-            names.join(", ")
-        )
-    })
 }

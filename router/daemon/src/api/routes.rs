@@ -116,6 +116,10 @@ fn of_members(table: Table) -> Table {
         .json(&routes::REMOVE_NODE, |daemon, request| async move {
             daemon.remove_node(request).await
         })
+        .json(&routes::START_LEVEL, |daemon, request| async move {
+            daemon.start_level(request).await?;
+            Ok(Empty {})
+        })
         .plain(
             &routes::REKEY,
             |daemon, _| async move { daemon.rekey().await },

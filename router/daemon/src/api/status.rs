@@ -5,10 +5,10 @@ use weft_host::reconcile::thread::ReconcileStatus;
 use weft_host::rows;
 use weft_host::warning::{DaemonWarning, causes, drop_effects_of_removal, to_warning};
 use weft_model::control::{DnsCounters, Starting, Status, Warning};
-use weft_model::objects::Abilities;
+use weft_model::objects::Level;
 use weft_model::view::{View, node_name};
 use weft_model::warning::ClusterWarning;
-use weft_model::{Label, Now};
+use weft_model::{Label, NodeId, Now};
 
 use crate::Setup;
 
@@ -61,10 +61,9 @@ pub(super) fn status(view: &View, setup: &Setup, parts: PartStates) -> Status {
         cipher: setup.cipher.to_owned(),
         drops: rows::drops(&parts.drops),
         questions: parts.questions,
-        held_back_by: view
-            .lacking(Abilities::OURS)
-            .map(|member| member.name.clone())
-            .collect(),
+        held_back_by: names(view, |id| view.behind.contains_key(id)),
+        too_old: names(view, |id| view.is_too_old(id)),
+        converted: view.level > Level::PREVIOUS,
         starting: starting(view, parts.now),
         host_changes,
         reserved_ports: view.reservations_of(view.me).cloned().collect(),
@@ -101,4 +100,9 @@ pub(crate) fn starting(view: &View, now: Now) -> Option<Starting> {
         at_most_secs,
         text,
     })
+}
+
+fn names(view: &View, is_listed: impl Fn(&NodeId) -> bool) -> Vec<Label> {
+    let listed = view.members.iter().filter(|member| is_listed(&member.id));
+    listed.map(|member| member.name.clone()).collect()
 }

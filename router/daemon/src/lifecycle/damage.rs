@@ -13,6 +13,7 @@ use weft_core::vm::VmGeneration;
 use weft_host::esp;
 use weft_host::store::disk::Disk;
 use weft_host::system::whole_file;
+use weft_model::objects::Level;
 use weft_model::{ClusterId, Label, Now, WallMicros};
 
 use super::machine::tests::raspberry_pi;
@@ -78,6 +79,7 @@ fn start(dir: &Path) -> Result<(Vec<String>, Option<ClusterId>)> {
 /// Writes the records of a node that creates a cluster.
 fn found(identity: Identity, disk: &Disk) {
     let config = NodeConfig {
+        level: Level::OURS,
         name: Label::parse("alpha").unwrap(),
         named: Named::ByMachine,
         cipher: Cipher::ChaCha20Poly1305,

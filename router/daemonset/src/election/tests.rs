@@ -27,6 +27,7 @@ pub(crate) fn own(up: &[u8], down: &[u8]) -> Own {
         } else {
             Liveness::Down
         },
+        too_old: false,
         me: *member == up[0],
         prefixes: Vec::new(),
         host_addrs: Vec::new(),

@@ -9,9 +9,8 @@ use std::time::{Duration, Instant};
 use weft_host::core_thread::Clock;
 use weft_host::engine::derived_id;
 use weft_host::engine::summary::{Membership, Summary};
-use weft_host::warning::stack::StackWarning;
 use weft_model::objects::{
-    Abilities, Condition, ContainerPorts, Details, Endpoint, Liveness, Role, Sidecar, WEFT_PREFIX,
+    Condition, ContainerPorts, Details, Endpoint, Liveness, Role, Sidecar, WEFT_PREFIX,
     default_network,
 };
 use weft_model::view::{View, node_name};
@@ -31,12 +30,7 @@ pub(super) fn listed(view: &View) -> impl Iterator<Item = &Endpoint> {
         .filter(|away| !away.is_removed)
         .map(|away| &away.endpoint);
     let all = view.endpoints.iter().chain(away);
-    all.filter(|e| {
-        e.is_workload()
-            && !e.is_spare
-            && view.may_publish(&e.node)
-            && view.understands(&e.node, Abilities::DETAILS)
-    })
+    all.filter(|e| e.is_workload() && !e.is_spare && view.may_publish(&e.node))
 }
 
 /// Outside targets and WireGuard devices have all their labels in their records.
@@ -57,25 +51,6 @@ fn external_details(view: &View) -> BTreeMap<EndpointId, Arc<Details>> {
                 ..Details::default()
             };
             (endpoint.id, Arc::new(details))
-        })
-        .collect()
-}
-
-pub(super) fn older_hosts(view: &View) -> Vec<StackWarning> {
-    let has_containers = |node| {
-        view.endpoints
-            .iter()
-            .any(|e| e.node == node && e.is_workload())
-    };
-    let older = view
-        .lacking(Abilities::DETAILS)
-        .filter(|m| view.may_publish(&m.id) && has_containers(m.id));
-
-    let why = "its weft does not keep all labels; upgrade it";
-    older
-        .map(|member| StackWarning::ListIncomplete {
-            node: member.name.clone(),
-            why: why.to_owned(),
         })
         .collect()
 }

@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use weft_model::diagnostics::{DetailsPart, MAX_DIAGNOSTICS, Question};
-use weft_model::objects::{Abilities, Details, Endpoint};
+use weft_model::objects::{Details, Endpoint};
 use weft_model::view::Admitted;
 use weft_model::{AddressPlan, ClusterId, EndpointId, NodeId};
 
@@ -10,7 +10,6 @@ use super::filters::{Filters, OF_EVENTS, OF_LISTS};
 use super::*;
 
 const RESTRICTED: u8 = 3;
-const OLDER: u8 = 4;
 
 /// Returns the list for these endpoints: number of the host, the container's id and name, and the
 /// network.
@@ -31,8 +30,6 @@ fn list(endpoints: &[(u8, &str, &str)], down: &[u8], before: Option<&List>) -> L
                 may_invite: true,
             },
         );
-        view.abilities
-            .extend((host != OLDER).then_some((node(host), Abilities::OURS)));
         let mut endpoint = Endpoint::new(
             EndpointId([number; 8]),
             node(host),
@@ -59,13 +56,9 @@ fn list(endpoints: &[(u8, &str, &str)], down: &[u8], before: Option<&List>) -> L
 }
 
 #[test]
-fn restricted_and_older_hosts_are_left_out() {
+fn restricted_hosts_are_left_out() {
     let list = list(
-        &[
-            (1, "a", "default"),
-            (RESTRICTED, "b", "default"),
-            (OLDER, "c", "default"),
-        ],
+        &[(1, "a", "default"), (RESTRICTED, "b", "default")],
         &[],
         None,
     );

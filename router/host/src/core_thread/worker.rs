@@ -266,7 +266,6 @@ impl Worker {
                 self.node
                     .handle(now, Input::Queried { request, answer }, out)
             }
-            Message::Conflicts(list) => self.node.handle(now, Input::Conflicts(list), out),
             Message::HostAddrs(host, underlay) => {
                 self.node
                     .handle(now, Input::HostAddrs { host, underlay }, out)

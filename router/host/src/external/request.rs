@@ -4,8 +4,8 @@ use ipnet::IpNet;
 use weft_core::crypto::is_sound_noise_key;
 use weft_model::labels::{Labelled, Selected};
 use weft_model::objects::{
-    Abilities, Details, Endpoint, External, ExternalRequest, LIMIT_LABELS, LimitError, MAX_NAMES,
-    OutsideTarget, PublicKey, Role, TargetState, WEFT_PREFIX, default_network, is_in_home_zone,
+    Details, Endpoint, External, ExternalRequest, LIMIT_LABELS, LimitError, MAX_NAMES,
+    OutsideTarget, PublicKey, Role, TargetState, WEFT_PREFIX, default_network,
 };
 use weft_model::view::View;
 use weft_model::{EndpointId, Label, claims, command};
@@ -49,11 +49,6 @@ pub(super) enum Refusal {
     OtherKey { name: Label, key: PublicKey },
     #[error("a host can attach {MAX_EXTERNAL} targets, LANs and devices; use another host")]
     HostFull,
-    #[error("this {noun} {older}")]
-    OlderHosts {
-        noun: &'static str,
-        older: OlderHosts,
-    },
     #[error("the key {0} is revoked; create a new one on the device")]
     RevokedKey(PublicKey),
     #[error("only a WireGuard device can do without IPv6")]
@@ -81,14 +76,6 @@ pub(super) enum Refusal {
         subnet: IpNet,
         special: &'static str,
     },
-}
-
-/// Members that don't support an endpoint.
-#[derive(Debug, thiserror::Error)]
-#[error("needs weft {version} on all hosts; first upgrade: {hosts}")]
-pub(super) struct OlderHosts {
-    version: &'static str,
-    hosts: String,
 }
 
 #[deny(clippy::wildcard_enum_match_arm)]
@@ -152,34 +139,7 @@ pub(super) fn decide(view: &View, request: &ExternalRequest) -> Result<Decision,
     if view.own_externals().count() >= MAX_EXTERNAL {
         return Err(Refusal::HostFull);
     }
-    match older_hosts(view, &endpoint) {
-        Some(older) => Err(Refusal::OlderHosts {
-            noun: endpoint.noun(),
-            older,
-        }),
-        None => Ok(Decision::Attach(endpoint)),
-    }
-}
-
-/// Returns the members for which this endpoint can't be an ordinary container. They would drop the
-/// packets of a LAN, and connect to a target's name directly while its gateways are down.
-#[deny(clippy::wildcard_enum_match_arm)]
-pub(super) fn older_hosts(view: &View, endpoint: &Endpoint) -> Option<OlderHosts> {
-    let (needed, version) = match endpoint.role() {
-        Role::Outside(_) if is_in_home_zone(endpoint.outside_name()?) => {
-            (Abilities::SITES, "0.5.0")
-        }
-        Role::Outside(_) | Role::Lan(_) => (Abilities::EXTERNAL, "0.4.0"),
-        Role::Host | Role::Container | Role::Device(_) => return None,
-    };
-    let hosts = hosts_lacking(view, needed)?;
-    Some(OlderHosts { version, hosts })
-}
-
-/// Lists the names of the members without these abilities, if there are any.
-pub(super) fn hosts_lacking(view: &View, needed: Abilities) -> Option<String> {
-    let hosts: Vec<&str> = view.lacking(needed).map(|m| m.name.as_str()).collect();
-    (!hosts.is_empty()).then(|| hosts.join(", "))
+    Ok(Decision::Attach(endpoint))
 }
 
 /// Whether another server keeps the DNS name of a new target, because it was attached first.

@@ -10,10 +10,10 @@ use tracing::warn;
 use weft_core::node::Command;
 use weft_model::diagnostics::Question;
 use weft_model::objects::{
-    Abilities, DeviceReport, DeviceRow, Endpoint, EndpointRow, Presence, PublicKey, Revoked, Which,
+    DeviceReport, DeviceRow, Endpoint, EndpointRow, Presence, PublicKey, Revoked, Which,
 };
 use weft_model::view::{View, node_name};
-use weft_model::{EndpointId, ErrorKind, Label, NodeId, command};
+use weft_model::{EndpointId, ErrorKind, Label, NodeId};
 
 use super::Externals;
 use crate::error::ApiError;
@@ -30,17 +30,6 @@ impl Externals {
     pub async fn revoke(&self, device: &Label) -> Result<Revoked, ApiError> {
         let view = self.core.current_view()?;
         let key = key_of(&view, device)?;
-        for device in devices_with(&view, key) {
-            if !view.understands(&device.node, Abilities::SITES) {
-                let gateway = node_name(&view, &device.node);
-                return Err(ApiError::conflict(format!(
-                    "the gateway {gateway} runs a weft older than 0.5.0, which would ignore the \
-                     revocation; run there: {}; or remove that host: {}",
-                    command!("weft detach {}", device.id),
-                    command!("weft node rm {}", gateway)
-                )));
-            }
-        }
         self.core.command(Command::RevokeKey(key)).await?;
 
         let mut views = self.core.watch();
@@ -77,7 +66,7 @@ impl Externals {
 
         let mut gateways = BTreeMap::new();
         for device in devices.iter().filter(|e| e.node != view.me) {
-            if view.is_within_reach(device) && view.understands(&device.node, Abilities::SITES) {
+            if view.is_within_reach(device) {
                 *gateways.entry(device.node).or_insert(REPORT_TIMEOUT) += TIME_PER_DEVICE;
             }
         }

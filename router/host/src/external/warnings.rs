@@ -1,6 +1,6 @@
 //! Warnings about external endpoints.
 
-use weft_model::objects::{Abilities, Endpoint, default_network};
+use weft_model::objects::{Endpoint, default_network};
 use weft_model::view::{View, node_name};
 use weft_model::{NodeId, command};
 
@@ -56,9 +56,6 @@ impl Externals {
             let refusal = request::check_subnet(view, subnet).err();
             causes.extend(refusal.map(|refusal| refusal.to_string()));
         }
-        if let Some(older) = request::older_hosts(view, endpoint) {
-            causes.push(format!("it {older}"));
-        }
 
         let mut services = view.services.iter();
         if let Some(service) = services.find(|s| s.has_proxy_protocol() && s.selects(endpoint)) {
@@ -73,7 +70,6 @@ impl Externals {
 
 /// Returns warnings about other outside targets that have the endpoint's DNS name or first name.
 pub(super) fn of_names(view: &View, endpoint: &Endpoint) -> Vec<String> {
-    let older = request::hosts_lacking(view, Abilities::SITES);
     let mut warnings = Vec::new();
 
     let mut targets = view.outside_targets();
@@ -86,13 +82,6 @@ pub(super) fn of_names(view: &View, endpoint: &Endpoint) -> Vec<String> {
             other.called(),
             node_name(view, &other.node)
         ));
-        warnings.extend(older.as_ref().map(|hosts| {
-            format!(
-                "hosts with weft 0.4.0 take it for {}, and may connect to the wrong server; \
-                 upgrade: {hosts}",
-                other.called()
-            )
-        }));
     }
 
     let mut same: Vec<&Endpoint> = view.outside_targets().collect();
@@ -106,16 +95,6 @@ pub(super) fn of_names(view: &View, endpoint: &Endpoint) -> Vec<String> {
              wrong one; detach it, and attach it with the --name of its server"
                 .to_owned(),
         );
-    }
-
-    let mut same = same.into_iter();
-    if let Some(other) = same.find(|other| other.outside_name() != endpoint.outside_name())
-        && let Some(hosts) = older
-    {
-        warnings.push(format!(
-            "hosts with weft 0.4.0 don't fail over to {}, whose DNS name differs; upgrade: {hosts}",
-            node_name(view, &other.node)
-        ));
     }
     warnings
 }

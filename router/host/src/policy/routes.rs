@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tokio::task::spawn_blocking;
 use weft_life::Attachment;
 use weft_model::diagnostics::Question;
-use weft_model::objects::{Abilities, Endpoint};
+use weft_model::objects::Endpoint;
 use weft_model::routing::{Routes, Routing};
 use weft_model::view::View;
 use weft_model::{EndpointId, NodeId};
@@ -126,13 +126,11 @@ pub async fn of_hosts(
         Vec::new()
     };
 
-    let (able, older): (Vec<NodeId>, Vec<NodeId>) = hosts
-        .iter()
-        .partition(|id| view.understands(id, Abilities::EXTENDED_POLICY));
+    let hosts: Vec<NodeId> = hosts.into_iter().collect();
     let next = |_, last: Option<&Routes>| Question::Routes {
         after: last.and_then(|last| last.endpoints.first().copied()),
     };
-    let answers = core.ask_members(view, &able, next).await;
+    let answers = core.ask_members(view, &hosts, next).await;
 
     // A host speaks only for its own containers.
     let reported = answers.by.into_iter().flat_map(|(node, routes)| {
@@ -147,11 +145,8 @@ pub async fn of_hosts(
             .filter(move |routes| routes.endpoints.iter().all(|id| own.contains(id)))
     });
 
-    let older = older
-        .iter()
-        .filter_map(|id| Some(view.member(id)?.name.to_string()));
     (
         reported.chain(own).collect(),
-        older.chain(answers.silent.into_keys()).collect(),
+        answers.silent.into_keys().collect(),
     )
 }

@@ -2,7 +2,6 @@
 
 use weft_model::NodeId;
 use weft_model::diagnostics::Question;
-use weft_model::objects::Abilities;
 use weft_model::ports::rows::{self, HostRow, PortList, PortState};
 use weft_model::text::clean;
 use weft_model::view::View;
@@ -24,10 +23,7 @@ impl Publisher {
         let question = |_, last: Option<&HostRow>| Question::Ports {
             after: last.cloned().map(Box::new),
         };
-        let mut answers = self
-            .core
-            .ask_able(&view, members, Abilities::PORT_TABLE, question)
-            .await;
+        let mut answers = self.core.ask_members(&view, members, question).await;
         answers.by.values_mut().flatten().for_each(clean_row);
         answers.by.insert(view.me, self.own_rows(&view).await);
 

@@ -6,15 +6,13 @@ use std::net::IpAddr;
 use tokio::task::JoinHandle;
 use tracing::debug;
 use weft_core::node::Command;
-use weft_model::objects::{
-    Abilities, Announcement, ClosedPorts, Object, Obstacle, OccupiedPort, PortReservation,
-};
+use weft_model::objects::{Announcement, ClosedPorts, Object, Obstacle, PortReservation};
 use weft_model::ports::PortTable;
 use weft_model::view::View;
 
-use crate::core_thread::{Core, Message};
+use crate::core_thread::Core;
 
-/// Most records of closed ports. Old nodes pass on at most 64 KiB of records that they don't know.
+/// Most records of closed ports. They must fit into the 64 KiB of level 7.
 const MAX_CLOSED: usize = 128;
 /// Most of these for one range, in which programs may use thousands of ports.
 const MAX_OF_RANGE: usize = 16;
@@ -22,23 +20,18 @@ const MAX_OF_RANGE: usize = 16;
 pub(super) struct Records {
     reservations: Vec<PortReservation>,
     closed: Vec<ClosedPorts>,
-    /// The closed ports once more, while a member reads only this form.
-    conflicts: Vec<OccupiedPort>,
 }
 
 impl Records {
     /// `here`: the addresses in the table that this host has. `excluded` is announced also without
     /// a claim, so that other hosts can predict where a new port opens.
     pub(super) fn of(
-        view: &View,
         table: &PortTable<'_>,
         here: &BTreeSet<IpAddr>,
         excluded: Vec<ClosedPorts>,
     ) -> Self {
-        let has_old_members = !view.all_understand(Abilities::PORT_TABLE);
         let mut closed: BTreeMap<_, _> =
             excluded.into_iter().map(|c| ((c.ports, c.at), c)).collect();
-        let mut conflicts = Vec::new();
         let mut counts: BTreeMap<_, usize> = BTreeMap::new();
 
         for (refused, ports) in table.closed() {
@@ -51,19 +44,11 @@ impl Records {
 
             *count += 1;
             closed.insert((ports.ports, ports.at), ports.clone());
-            if has_old_members && refused.place.addr == refused.claim.place.addr {
-                conflicts.push(OccupiedPort {
-                    proto: refused.place.proto,
-                    port: refused.place.port,
-                    owner: ports.owner(),
-                });
-            }
         }
 
         Self {
             reservations: table.reservations.clone(),
             closed: closed.into_values().take(MAX_CLOSED).collect(),
-            conflicts,
         }
     }
 
@@ -94,7 +79,6 @@ impl Records {
             .into_iter()
             .map(|command| core.ask(command))
             .collect();
-        core.tell(Message::Conflicts(self.conflicts));
         tokio::spawn(async move {
             for answer in answers {
                 if let Err(error) = answer.await {

@@ -21,9 +21,6 @@ pub(super) const PODMAN_MONITOR: &str = "conmon";
 /// The programs that hold a port shortly before weft is notified of a container, and after its end.
 pub(super) const PODMAN_PROGRAMS: [&str; 2] = ["podman", PODMAN_MONITOR];
 
-/// Name of a daemon of 0.5.0 or older that `weft up` has started through `/proc/self/exe`.
-const RELEASED_DAEMON: &str = "exe";
-
 /// Paths of weft's network driver for podman.
 const PODMAN_DRIVERS: [&str; 4] = [
     "/usr/local/libexec/netavark/weft",
@@ -119,10 +116,9 @@ impl RuntimePorts {
 /// container of the cluster.
 pub(super) fn runtime_names() -> BTreeSet<String> {
     let own_name = std::fs::read_to_string("/proc/self/comm").unwrap_or_default();
-    let daemons = [own_name.trim_end(), RELEASED_DAEMON];
     PODMAN_PROGRAMS
         .into_iter()
-        .chain(daemons)
+        .chain([own_name.trim_end()])
         .map(str::to_owned)
         .collect()
 }

@@ -165,7 +165,7 @@ impl PortServer {
         next.starts.settle(view, &table);
 
         let excluded = self.options.announced(view, next.at.as_ref());
-        let records = Records::of(view, &table, &next.here, excluded);
+        let records = Records::of(&table, &next.here, excluded);
         self.publishing = next;
         Some(records)
     }

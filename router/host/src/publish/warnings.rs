@@ -8,7 +8,7 @@ use weft_model::Label;
 use weft_model::objects::{
     Endpoint, SERVICE_LABEL, ServiceSpec, declared_selector, declared_services,
 };
-use weft_model::ports::{Claimant, PortTable, Precedence, Refusal, Refused};
+use weft_model::ports::{Claimant, PortTable, Refusal, Refused};
 use weft_model::view::View;
 
 use super::is_here;
@@ -93,12 +93,8 @@ fn loss(view: &View, refused: &Refused<'_>) -> Option<StackWarning> {
 
     let cause = if winner.by.service.is_created() {
         PortLoss::ToService
-    } else if is_local_winner {
-        PortLoss::ToContainer
-    } else if *is_barred {
+    } else if *is_barred && !is_local_winner {
         PortLoss::Reserved
-    } else if Precedence::of(view) == Precedence::Released {
-        PortLoss::UntilUpgrade
     } else {
         PortLoss::ToContainer
     };

@@ -172,7 +172,7 @@ impl Exclusions {
             let Some(endpoint) = endpoint.filter(|e| e.id == exclusion.endpoint) else {
                 return false;
             };
-            let is_closed = view.listeners(endpoint).lacks(backend.port());
+            let is_closed = endpoint.health().listeners.lacks(backend.port());
             let has_reopened = exclusion.is_confirmed && !is_closed;
             exclusion.is_confirmed = is_closed;
             now < exclusion.until && !has_reopened
@@ -182,7 +182,7 @@ impl Exclusions {
 
 #[cfg(test)]
 mod tests {
-    use weft_model::objects::{Abilities, Endpoint, HEALTH_LABEL};
+    use weft_model::objects::{Endpoint, HEALTH_LABEL};
     use weft_model::{AddressPlan, ClusterId, NodeId};
 
     use super::*;
@@ -192,7 +192,6 @@ mod tests {
         let node = NodeId([1; 32]);
         let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &cluster).unwrap();
         let mut view = View::empty(node, cluster, plan);
-        view.abilities.insert(node, Abilities::OURS);
         let mut endpoint = Endpoint::new(EndpointId([id; 8]), node, [10, 32, 0, 7].into());
         endpoint
             .labels

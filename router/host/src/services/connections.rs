@@ -21,7 +21,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tracing::debug;
 use weft_model::NodeId;
 use weft_model::diagnostics::Question;
-use weft_model::objects::{Abilities, BackendPorts, Sent};
+use weft_model::objects::{BackendPorts, Sent};
 use weft_model::text::plain;
 use weft_model::view::View;
 
@@ -149,10 +149,6 @@ impl Services {
         question: fn(Vec<BackendPorts>) -> Question,
     ) -> Result<Vec<(BackendPorts, T)>> {
         ensure!(view.answers(&node), "it does not answer");
-        ensure!(
-            view.understands(&node, Abilities::SCHEDULERS),
-            "an older weft runs there"
-        );
 
         let mut counts = Vec::new();
         for some in backends.chunks(PER_QUESTION) {

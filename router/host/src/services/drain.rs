@@ -22,9 +22,7 @@ use weft_life::Attachment;
 use weft_model::EndpointId;
 use weft_model::compose::EndingRequest;
 use weft_model::diagnostics::Question;
-use weft_model::objects::{
-    Abilities, DrainRequest, Drained, DrainedRow, Endpoint, Liveness, ToDrain, Which,
-};
+use weft_model::objects::{DrainRequest, Drained, DrainedRow, Endpoint, ToDrain, Which};
 use weft_model::view::{View, node_name};
 
 use self::chosen::{Chosen, chosen};
@@ -56,8 +54,6 @@ pub enum Unconfirmed {
     Command(#[from] CommandError),
     #[error(transparent)]
     Kernel(#[from] ApplyError),
-    #[error("{} still sends new connections there, because it runs an older weft", .0.join(", "))]
-    OlderHosts(Vec<String>),
     #[error(transparent)]
     Proxies(#[from] LateProxies),
     #[error("this host could not store the change; see: weft status")]
@@ -223,16 +219,7 @@ impl Services {
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
-
-        let view = self.core.current_view().map_err(|error| error.0)?;
-        let older = view.lacking(Abilities::HEALTH);
-        let older = older.filter(|member| member.liveness != Liveness::Down);
-        let names: Vec<String> = older.map(|member| member.name.to_string()).collect();
-        if names.is_empty() {
-            Ok(())
-        } else {
-            Err(Unconfirmed::OlderHosts(names))
-        }
+        Ok(())
     }
 
     /// Counts open connections of services to one or all containers of this host, for another
@@ -285,7 +272,7 @@ impl Services {
         }
     }
 
-    /// Counts connections on other hosts. An older weft can't report them, so they are ignored.
+    /// Counts connections on other hosts.
     async fn open_elsewhere(&self, chosen: &Chosen) -> usize {
         let mut open = 0;
         for (node, endpoint) in &chosen.elsewhere {

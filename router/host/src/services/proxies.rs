@@ -8,7 +8,6 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use weft_model::NodeId;
 use weft_model::diagnostics::{Question, Readers};
-use weft_model::objects::Abilities;
 use weft_model::view::{View, node_name};
 
 use super::Services;
@@ -35,7 +34,7 @@ pub(super) fn hosts(view: &View) -> impl Iterator<Item = NodeId> {
         .filter(|e| e.host_settings().has_docker_api);
     hosts
         .map(|host| host.node)
-        .filter(|node| view.may_publish(node) && view.understands(node, Abilities::DETAILS))
+        .filter(|node| view.may_publish(node))
 }
 
 impl Services {

@@ -16,7 +16,9 @@ impl Classified for DaemonWarning {
             Self::DockerNetwork { network, .. } => {
                 Class::ERROR.about(SubjectKind::Network, network)
             }
-            Self::HostDown { node, .. } => Class::ERROR.about(SubjectKind::Node, node),
+            Self::HostDown { node, .. } | Self::TooOld { node, .. } => {
+                Class::ERROR.about(SubjectKind::Node, node)
+            }
             Self::PortHeld { service, .. } | Self::NoBackendReady { service, .. } => {
                 Class::ERROR.about(SubjectKind::Service, service)
             }
@@ -42,8 +44,7 @@ impl Classified for DaemonWarning {
             | Self::UdpClientsFull {
                 port: Some(port), ..
             } => Class::WARNING.about(SubjectKind::Port, port),
-            Self::MulticastIgnored { .. }
-            | Self::NoAdministrator
+            Self::NoAdministrator
             | Self::UplinkFailed { .. }
             | Self::MetricsRefused { .. }
             | Self::NameUnresolved { .. }

@@ -93,8 +93,6 @@ pub enum PortLoss {
     ToService,
     ToContainer,
     Reserved,
-    /// An older host expects the other application there.
-    UntilUpgrade,
 }
 
 impl PortLoss {
@@ -106,11 +104,6 @@ impl PortLoss {
                 f,
                 "container {owner}, for which this host has reserved it; to end that: {}",
                 command!("weft port release {}", port)
-            ),
-            Self::UntilUpgrade => write!(
-                f,
-                "container {owner}, because a host runs a weft older than 0.6.0; upgrade all hosts \
-                 and restart the container, or choose another port"
             ),
         }
     }

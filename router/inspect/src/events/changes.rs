@@ -333,9 +333,7 @@ fn peer_path(row: &PeerRow) -> PeerPath {
 
 #[cfg(test)]
 mod tests {
-    use weft_model::objects::{
-        Abilities, Check, HEALTH_LABEL, HealthCheck, Member, ServicePort, ServiceSpec,
-    };
+    use weft_model::objects::{Check, HEALTH_LABEL, HealthCheck, Member, ServicePort, ServiceSpec};
     use weft_model::{AddressPlan, ClusterId, Proto};
 
     use super::*;
@@ -351,7 +349,6 @@ mod tests {
         for (number, name) in [(1, "h1"), (2, "h2")] {
             let mut member = Member::new(NodeId([number; 32]), label(name));
             member.liveness = Liveness::Alive;
-            view.abilities.insert(member.id, Abilities::OURS);
             view.members.push(member);
         }
         view

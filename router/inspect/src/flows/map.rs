@@ -34,7 +34,6 @@ use weft_host::error::ApiError;
 use weft_host::members::portion;
 use weft_model::NodeId;
 use weft_model::diagnostics::Question;
-use weft_model::objects::Abilities;
 
 use super::Flows;
 use data::Map;
@@ -48,10 +47,8 @@ impl Flows {
         let next = |_, last: Option<&Item>| Question::Map {
             after: last.map(Item::number),
         };
-        let (answers, own) = tokio::join!(
-            self.core.ask_able(&view, &members, Abilities::MAP, next),
-            self.report()
-        );
+        let (answers, own) =
+            tokio::join!(self.core.ask_members(&view, &members, next), self.report());
 
         let others = answers.by.into_iter();
         let mut reports: BTreeMap<NodeId, Report> = others

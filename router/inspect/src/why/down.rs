@@ -27,6 +27,10 @@ pub(super) async fn explain(tracer: &Tracer, view: &View, step: Step) -> Step {
         return Step { since, ..step };
     };
 
+    if row.too_old {
+        return Fault::HostTooOld { host }.since(Stage::Path, step.place, since);
+    }
+
     let addresses: Vec<SocketAddr> = udp_addresses(row).take(MAX_ADDRESSES).collect();
     let here = tracer.host.clone();
     let probing = spawn_blocking(move || here.run(|| probe_addresses(&addresses)));

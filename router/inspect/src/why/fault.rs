@@ -154,10 +154,6 @@ pub(crate) enum Fault {
         group: IpAddr,
         network: NetworkName,
     },
-    /// The members' host has an older weft, which does not distribute multicast.
-    MulticastUnknown {
-        host: String,
-    },
     /// The address serves only DNS.
     DnsAlone,
     /// External endpoints never have such a connection.
@@ -252,8 +248,8 @@ pub(crate) enum Fault {
         #[serde(rename = "most")]
         max: u64,
     },
-    /// The sender's host has an older weft, which can't test.
-    NotTried {
+    /// The host gets no sessions because of its version.
+    HostTooOld {
         host: String,
     },
     /// The host could not examine the container.
@@ -379,9 +375,7 @@ impl Fault {
             Fault::HostRemoved { host } => Some(format!(
                 "on {host}, run weft reset, and weft up --join with a new token"
             )),
-            Fault::NotTried { host } | Fault::MulticastUnknown { host } => {
-                Some(format!("upgrade weft on {host}"))
-            }
+            Fault::HostTooOld { host } => Some(format!("upgrade weft on {host}")),
             Fault::MulticastOff { network } => {
                 Some(command!("weft network set {} --multicast on", network).to_string())
             }
@@ -631,12 +625,6 @@ impl fmt::Display for Fault {
                 f,
                 "no other container in network {network} has joined the group {group}"
             ),
-            Fault::MulticastUnknown { host } => {
-                write!(
-                    f,
-                    "weft on {host} is too old to distribute multicast packets"
-                )
-            }
             Fault::ExternalLimit { why } | Fault::DeviceOffline { why } => f.write_str(why),
             Fault::TargetUnreachable { why } => write!(f, "its host can't reach the target: {why}"),
             Fault::LanUntested { range } => {
@@ -711,8 +699,11 @@ impl fmt::Display for Fault {
                  UDP is blocked in one of the directions",
                 at.ip()
             ),
-            Fault::NotTried { host } => {
-                write!(f, "an older weft runs on {host}, which can't test this")
+            Fault::HostTooOld { host } => {
+                write!(
+                    f,
+                    "{host} is cut off, because its weft is too old; see: weft status"
+                )
             }
             Fault::Unknown { why } => write!(f, "unknown, because weft can't examine it: {why}"),
             Fault::Refused { to } => write!(f, "{to} refuses the connection"),

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use weft_model::diagnostics::{Why, WhyRequest};
 use weft_model::multicast::{Destination, containers, receivers};
-use weft_model::objects::{Abilities, Endpoint, is_group};
+use weft_model::objects::{Endpoint, is_group};
 use weft_model::reach::Traffic;
 use weft_model::view::{View, node_name};
 use weft_model::{Proto, command};
@@ -84,10 +84,6 @@ fn reached(view: &View, from: &Endpoint, group: IpAddr, traffic: Traffic) -> Res
     let Some(first) = members.peek().copied() else {
         return Err(Fault::NoMember { group, network });
     };
-    if members.all(|to| !view.understands(&to.node, Abilities::MULTICAST)) {
-        let host = node_name(view, &first.node).to_string();
-        return Err(Fault::MulticastUnknown { host });
-    }
 
     let to = trace::with_port(first.called().as_str(), traffic);
     let repair = Some(command!("weft policy allow {} {}", from.called(), to).to_string());

@@ -7,7 +7,7 @@ use weft_kubernetes::{Controller, Decision};
 use weft_model::diagnostics::Step;
 use weft_model::isolation::{Direction, Port};
 use weft_model::nftables::Family;
-use weft_model::objects::{Abilities, Endpoint};
+use weft_model::objects::Endpoint;
 use weft_model::reach::Traffic;
 use weft_model::view::{View, node_name};
 
@@ -118,13 +118,12 @@ pub(super) async fn apply(kubernetes: Option<&Controller>, view: &View, trace: &
     }
 }
 
-/// Whether a pod's host enforces policies. A host that went back to 0.4.0 keeps its label.
+/// Whether a pod's host enforces policies.
 fn is_enforced(view: &View, pod: &Endpoint) -> bool {
     let host = view
         .member(&pod.node)
         .and_then(|host| host_endpoint(view, host));
     host.is_some_and(|host| host.host_settings().has_network_policy)
-        && view.understands(&pod.node, Abilities::SITES)
 }
 
 /// An `ipBlock` has one IP version, and a rule names the port behind a service.

@@ -455,7 +455,7 @@ fn nearest(view: &View, name: &str) -> Option<String> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use weft_model::objects::{Abilities, ManualName, ServicePort, ServiceSpec};
+    use weft_model::objects::{ManualName, ServicePort, ServiceSpec};
     use weft_model::{AddressPlan, ClusterId, EndpointId, NodeId, Proto};
 
     use super::*;
@@ -477,7 +477,6 @@ pub(super) mod tests {
             let mut member = Member::new(node, label(name));
             member.host_addrs = vec![[192, 0, 2, number].into()];
             view.members.push(member);
-            view.abilities.insert(node, Abilities::OURS);
             let host_endpoint =
                 Endpoint::new(EndpointId([number; 8]), node, [10, 32, 0, number].into());
             view.endpoints.push(Endpoint {

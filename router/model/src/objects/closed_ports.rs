@@ -118,6 +118,20 @@ impl Obstacle {
 }
 
 impl ClosedPorts {
+    /// Text of the JSON fields `owner`: a program such as `nginx (pid 812)`, or `no program, but`
+    /// and the reason.
+    pub fn owner(&self) -> String {
+        if self.obstacle.is_program() {
+            self.to_string()
+        } else {
+            format!("no program, but {self}")
+        }
+    }
+
+    pub fn serialize_owner<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.owner())
+    }
+
     pub fn new(ports: Span, at: impl Into<ClosedAt>, obstacle: Obstacle) -> Self {
         Self {
             ports,

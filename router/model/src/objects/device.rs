@@ -13,7 +13,7 @@ pub enum Presence {
     Disconnected,
     /// Its key is revoked, but its gateway has not detached it yet.
     Revoked,
-    /// Its gateway does not answer, or runs an older weft.
+    /// Its gateway does not answer.
     #[serde(other)]
     Unknown,
 }

@@ -1,8 +1,7 @@
 //! Kinds of records, and the rules that follow from a kind's number alone.
 //!
-//! Nodes compare their logs by digests, so all of them must treat a record alike, including older
-//! versions that don't know its kind. What an older version does with an unknown kind is therefore
-//! the rule for all kinds from 11 on:
+//! Nodes compare their logs by digests, so all of them must treat a record alike, also those
+//! that don't know its kind:
 //!
 //! | kinds | valid record | digest of | without the right to publish |
 //! |---|---|---|---|
@@ -17,20 +16,11 @@
 //! | 4, 5, 6 | keeps it | until a sweep, or until all members have it |
 //! | 11 to 239, 0 | keeps it | until a sweep |
 //!
-//! A writer [sweeps](super::Sweep) only while all members support
-//! [`CLEANUP`](super::Abilities::CLEANUP).
+//! Until the cluster has started [level](super::Level) 8, all records of one writer with kinds from
+//! 11 on, including tombstones, have at most 64 KiB. Numbers from 240 on are not valid kinds: the
+//! store uses them for its own rows.
 //!
-//! All records of one writer with kinds from 11 on, including tombstones, have at most 64 KiB,
-//! because older versions accept no more. Numbers from 240 on are not valid kinds: the store uses
-//! them for its own rows.
-//!
-//! # Changing a value
-//! The first byte is the version of the kind. Fields may be added at the end once all members
-//! support [`LONGER_VALUES`](super::Abilities::LONGER_VALUES): nodes that don't know them ignore
-//! them. To members without that ability, a longer value or another version is no object at all.
-//! Until then a new field goes into a companion record of a new kind with the same key.
-
-use crate::objects::older;
+//! The first byte of a value is the version of the kind. New fields are appended.
 
 /// Kinds whose values have a later version than the first, with that version.
 const LATER_VERSIONS: &[(Kind, u8)] = &[];
@@ -83,7 +73,6 @@ impl Kind {
     /// unknown kinds as well.
     pub fn scope(self) -> Scope {
         match self {
-            _ if !older::is_known(self) => Scope::Own,
             Kind::SERVICE | Kind::NAME | Kind::NETWORK | Kind(11..=127) => Scope::Shared,
             _ => Scope::Own,
         }
@@ -97,7 +86,7 @@ impl Kind {
 
     /// Whether the first version does not know the kind.
     pub fn is_later(self) -> bool {
-        !older::is_known(self) || !matches!(self.0, 1..=10)
+        !matches!(self.0, 1..=10)
     }
 
     /// Whether its records count in the digest of all cluster-wide objects instead of the writer's.
@@ -107,7 +96,7 @@ impl Kind {
 
     /// Whether a checkpoint voids its records.
     pub fn is_voidable(self) -> bool {
-        older::is_known(self) && self.scope() == Scope::Own && !self.is_later()
+        self.scope() == Scope::Own && !self.is_later()
     }
 }
 

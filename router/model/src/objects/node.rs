@@ -6,10 +6,11 @@ use std::num::NonZeroU16;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
+use super::Level;
 use crate::PeerNumber;
 use crate::underlay;
 use crate::underlay::UnderlayAddr;
-use crate::{Generation, Label, NodeId, NodeName};
+use crate::{Generation, Label, NodeId, NodeName, wire};
 
 /// Most TCP addresses of one node.
 const MAX_LISTENING: usize = 8;
@@ -24,8 +25,10 @@ pub struct NodeInfo {
     pub underlay: Vec<SocketAddr>,
     /// Port of the TCP listener at those addresses.
     pub tcp_port: Option<NonZeroU16>,
-    /// Bits of [`Abilities`](super::Abilities); 0 for the first version.
+    /// The node's level, as [`Level::to_bits`] encodes it.
     pub caps: u32,
+    /// The highest level that the cluster has started, as far as the node knows.
+    pub started: Level,
 }
 
 /// Fields of the record as in [the first release](super).
@@ -45,19 +48,34 @@ impl NodeInfo {
             underlay,
             tcp_port,
             caps,
+            ..
         } = self;
         (name, host_addrs, underlay, tcp_port, caps)
     }
 
-    pub(super) fn read(stored: Stored) -> Self {
+    /// Returns the fields after those of 0.7.0.
+    pub(super) fn tail(&self) -> Vec<u8> {
+        if self.started == Level(7) {
+            return Vec::new();
+        }
+        wire::encode(&self.started)
+    }
+
+    pub(super) fn decode(value: &[u8]) -> Option<Self> {
+        let (stored, tail): (Stored, _) = wire::decode_start(value).ok()?;
         let (name, host_addrs, underlay, tcp_port, caps) = stored;
-        Self {
+        Some(Self {
             name,
             host_addrs,
             underlay,
             tcp_port,
             caps,
-        }
+            started: wire::decode_start(tail).map_or(Level(7), |(level, _)| level),
+        })
+    }
+
+    pub fn level(&self) -> Level {
+        Level::from_bits(self.caps)
     }
 
     /// All addresses at which peers may reach the node. Those for TCP come last.
@@ -141,6 +159,9 @@ pub struct NodeRow {
     pub key: String,
     pub name: Label,
     pub liveness: Liveness,
+    /// Its weft is too old for the cluster, so it counts as down even if it runs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub too_old: bool,
     /// This host.
     pub me: bool,
     /// The node's parts of the range.

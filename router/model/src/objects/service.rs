@@ -36,7 +36,6 @@ pub use declared::{
     CHECK_LABEL, PORTS_LABEL, SERVICE_LABEL, declared_check, declared_selector, declared_services,
     is_declared, read_declared_ports,
 };
-pub(crate) use ports::MAX_MOVED;
 pub(super) use ports::parse_port;
 pub use ports::{
     ForwardedPorts, PortError, PortFault, Publish, Published, PublishedAt, PublishedPort,
@@ -301,9 +300,6 @@ pub struct ServiceRow {
     /// The service's own settings, together with the labels of its backends.
     #[serde(default, skip_serializing_if = "Scheduling::is_empty")]
     pub scheduling_in_force: Scheduling,
-    /// Hosts whose weft is too old for these settings.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub hashing_hosts: Vec<Label>,
     /// Hosts that are missing in the backends' connections, each with the reason.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub uncounted_hosts: BTreeMap<String, String>,

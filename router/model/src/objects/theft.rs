@@ -28,7 +28,7 @@ impl Inventory {
 pub struct AfterTheft {
     /// Members that the stolen host has invited, directly or through others.
     pub invited: Vec<String>,
-    /// Members with a version before 0.6.0.
+    /// Members that are too old to learn of the removal.
     pub older: Vec<String>,
     /// Members that don't have the new secret yet.
     pub waiting_for: Vec<String>,

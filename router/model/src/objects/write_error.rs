@@ -1,9 +1,7 @@
 //! Errors when writing an object.
 
 /// Why an object was not written.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, thiserror::Error,
-)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum WriteError {
     /// The object is too long for a record.
@@ -15,12 +13,10 @@ pub enum WriteError {
          status"
     )]
     Full,
-    /// This node's records of later kinds have reached the limit of the first release.
-    #[error(
-        "this host has no room for more rules, dotted names and service options (64 KiB); use \
-         another host, and see: weft status"
-    )]
-    FullOfDescriptions,
+    /// This node's records of later kinds have reached the limit of level 7. The text says which
+    /// members hold the next level back.
+    #[error("this host has no room for more rules, dotted names and service options (64 KiB) {0}")]
+    HeldBack(String),
     /// Grants can't be removed.
     #[error("addresses that were granted to another node can't be taken back")]
     Permanent,

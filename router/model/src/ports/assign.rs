@@ -5,7 +5,7 @@ use std::iter::Peekable;
 use std::net::IpAddr;
 
 use super::ranking::Contest;
-use super::{Claim, HostFacts, PortTable, Refusal, Refused, released};
+use super::{Claim, HostFacts, PortTable, Refusal, Refused};
 use crate::objects::{
     Application, ClosedPorts, MAX_RELAYED, Obstacle, PortReservation, Published, Span,
 };
@@ -13,7 +13,6 @@ use crate::objects::{
 /// Decides about all claims on one host. Their order is irrelevant.
 pub fn assign<'a>(claims: &[Claim<'a>], host: &HostFacts) -> PortTable<'a> {
     let claims = claims.iter().filter(|claim| claim.by.is_known_on(host));
-    let ranges = released::winning_ranges(claims.clone(), host);
 
     let mut claims = Sweep::new(claims.map(|claim| (claim.place.span(), claim)));
     let mut reservations = Sweep::new(host.reservations.iter().map(|r| (r.ports, r)));
@@ -27,7 +26,6 @@ pub fn assign<'a>(claims: &[Claim<'a>], host: &HostFacts) -> PortTable<'a> {
         builder.add(&Piece {
             host,
             ports,
-            ranges: &ranges,
             claims: claims.advance(ports),
             reservations: reservations.advance(ports),
             closed: closed.advance(ports),
@@ -73,7 +71,6 @@ impl<T: Copy> Sweep<T> {
 struct Piece<'c, 'a> {
     host: &'c HostFacts,
     ports: Span,
-    ranges: &'c [&'c Claim<'a>],
     claims: &'c [(Span, &'c Claim<'a>)],
     reservations: &'c [(Span, &'c PortReservation)],
     /// Positions in [`HostFacts::closed`].
@@ -205,7 +202,6 @@ impl<'a> Builder<'a> {
             host: piece.host,
             addr,
             claims: &claims.collect::<Vec<_>>(),
-            ranges: piece.ranges,
             reservation: piece.reservation(addr),
             next_wildcard,
         };
@@ -240,7 +236,7 @@ impl<'a> Builder<'a> {
         });
         let reservation = new.or_else(|| {
             let kept = contest.reservation.filter(|r| r.addr == addr)?;
-            released::can_reserve_at(addr, piece.host).then(|| NextReservation {
+            Some(NextReservation {
                 holder: kept.holder.clone(),
                 origin: kept.ports,
                 is_new: false,

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use super::Starts;
 use crate::layout::{ESP_UDP_PORT, VXLAN_PORT};
-use crate::objects::{Abilities, ClosedAt, ClosedPorts, Obstacle, PortReservation, Span};
+use crate::objects::{ClosedAt, ClosedPorts, Obstacle, PortReservation, Span};
 use crate::view::View;
 use crate::{NodeId, Proto};
 
@@ -27,34 +27,11 @@ pub fn forbidden(port: u16) -> bool {
     FORBIDDEN.iter().any(|(forbidden, _)| *forbidden == port)
 }
 
-/// The order of claims that all members expect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Precedence {
-    /// The order of 0.5.0, while a member lacks [`Abilities::PORT_TABLE`].
-    Released,
-    Current,
-}
-
-impl Precedence {
-    pub fn of(view: &View) -> Self {
-        // A new member has no abilities until its records arrive. It has no endpoint either.
-        let endpoints = view.endpoints.iter();
-        let endpoints = endpoints.chain(view.away.iter().map(|away| &away.endpoint));
-        let mut older = view.lacking(Abilities::PORT_TABLE);
-        if older.any(|member| endpoints.clone().any(|e| e.node == member.id)) {
-            Self::Released
-        } else {
-            Self::Current
-        }
-    }
-}
-
 #[derive(Clone, Debug)]
 pub struct HostFacts {
     pub node: NodeId,
     /// The claims come from this host's own view, so their virtual addresses are valid there.
     pub is_own: bool,
-    pub precedence: Precedence,
     /// Addresses of the host, as far as they are known.
     pub addrs: BTreeSet<IpAddr>,
     pub reservations: Vec<PortReservation>,
@@ -83,7 +60,6 @@ impl HostFacts {
         Self {
             node,
             is_own: node == view.me,
-            precedence: Precedence::of(view),
             addrs: addrs.copied().collect(),
             reservations: view.reservations_of(node).cloned().collect(),
             starts: Starts::default(),

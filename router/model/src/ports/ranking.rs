@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::{Claim, Claimant, HostFacts, Precedence, released};
+use super::{Claim, Claimant, HostFacts};
 use crate::objects::{Application, Obstacle, PUBLISH_LABEL, PortReservation, seniority};
 
 /// The claims to some ports at one address, or at all other addresses.
@@ -10,8 +10,6 @@ pub(super) struct Contest<'c, 'a> {
     pub(super) host: &'c HostFacts,
     pub(super) addr: Option<IpAddr>,
     pub(super) claims: &'c [&'c Claim<'a>],
-    /// See [`released::winning_ranges`].
-    pub(super) ranges: &'c [&'c Claim<'a>],
     /// The reservation at this address, or else the one at all addresses.
     pub(super) reservation: Option<&'c PortReservation>,
     /// The application that is just getting the reservation at all addresses.
@@ -41,22 +39,13 @@ impl<'c, 'a> Contest<'c, 'a> {
             .filter(|c| self.bar(c).is_none());
         // `min_by` ranks nothing if there is only one claim.
         admitted.min_by(|one, other| {
-            let by_rank = match self.host.precedence {
-                Precedence::Current => self.rank(one).cmp(&self.rank(other)),
-                Precedence::Released => {
-                    released::rank(one, self.host).cmp(&released::rank(other, self.host))
-                }
-            };
+            let by_rank = self.rank(one).cmp(&self.rank(other));
             by_rank.then_with(|| tiebreak(one).cmp(&tiebreak(other)))
         })
     }
 
     /// Returns why a claim can't win, whatever its rank.
     pub(super) fn bar(&self, claim: &Claim<'a>) -> Option<Obstacle> {
-        if self.host.precedence == Precedence::Released {
-            return released::bar(claim, self.reservation, self.ranges, self.host);
-        }
-
         let reservation = self.reservation?;
         // A reservation at all addresses does not extend to one that has yet to arrive.
         if reservation.addr.is_none() && !self.host.has_address(claim.place.addr) {
@@ -138,7 +127,7 @@ impl<'c, 'a> Contest<'c, 'a> {
         let is_own_cell = is_reserved
             || winner.place.addr == self.addr
             || (is_named && self.reservation.is_none());
-        if !is_own_cell || !released::can_reserve_at(self.addr, self.host) {
+        if !is_own_cell {
             return None;
         }
 
@@ -155,10 +144,7 @@ impl<'c, 'a> Contest<'c, 'a> {
         // A reservation for a project would not keep its own services apart.
         let is_local_sibling =
             |rival: &Claimant<'_>| rival.runs_on(self.host.node) && rival.is(&application);
-        if self.host.precedence == Precedence::Current
-            && winner.by.project().is_some()
-            && rivals.clone().any(|rival| is_local_sibling(rival))
-        {
+        if winner.by.project().is_some() && rivals.clone().any(|rival| is_local_sibling(rival)) {
             let part = winner.by.part_of_project();
             let is_held = is_reserved && self.reservation.is_some_and(|r| r.holder.is(&part));
             return (!is_held).then_some(part);

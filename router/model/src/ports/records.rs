@@ -1,7 +1,6 @@
 //! The rule for records of services: no other service or container has one of the record's ports.
 //!
-//! It ignores addresses and ranks, so it is stricter than the table. Versions up to 0.5.0 read
-//! these records too, and can't share a port.
+//! It ignores addresses and ranks, so it is stricter than the table.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;

@@ -3,7 +3,7 @@ mod stories;
 
 use super::*;
 use crate::Proto;
-use crate::objects::{Abilities, ClosedAt, ClosedPorts, Obstacle, Program, Span};
+use crate::objects::{ClosedAt, ClosedPorts, Obstacle, Program, Span};
 use cluster::Kind::{Container, Created, Declared, Project};
 use cluster::{Cluster, FLOATING, HERE, LOOPBACK, OTHER, app, node, server_in};
 
@@ -27,17 +27,16 @@ fn port_of_a_stopped_project_does_not_lead_to_another_one() {
         ("127.0.0.1:5432:5432", "5432:5432"),
         ("5432:5432", "5432-5433:5432-5433"),
     ] {
-        for mut cluster in [Cluster::new(), Cluster::with_old_member()] {
-            cluster.start(&app("prod", Project("prod"), 2, other));
-            cluster.start(&app("stage", Project("stage"), HERE, own));
-            assert_eq!(cluster.server(LOOPBACK, 5432), "stage");
+        let mut cluster = Cluster::new();
+        cluster.start(&app("prod", Project("prod"), 2, other));
+        cluster.start(&app("stage", Project("stage"), HERE, own));
+        assert_eq!(cluster.server(LOOPBACK, 5432), "stage");
 
-            cluster.stop("stage");
-            assert_eq!(cluster.server(LOOPBACK, 5432), "");
+        cluster.stop("stage");
+        assert_eq!(cluster.server(LOOPBACK, 5432), "");
 
-            cluster.start(&app("moved", Project("stage"), 3, "5432:5432"));
-            assert_eq!(cluster.server(LOOPBACK, 5432), "moved");
-        }
+        cluster.start(&app("moved", Project("stage"), 3, "5432:5432"));
+        assert_eq!(cluster.server(LOOPBACK, 5432), "moved");
     }
 }
 
@@ -97,22 +96,10 @@ fn rival_does_not_inherit_the_holder_s_port_of_the_virtual_address() {
 }
 
 #[test]
-fn local_container_precedes_a_remote_declared_service_once_all_members_expect_it() {
-    let mut cluster = Cluster::with_old_member();
-    let blog = app("blog", Container, HERE, "8080:80");
+fn local_container_precedes_a_remote_declared_service() {
+    let mut cluster = Cluster::new();
     cluster.start(&app("shop", Declared, 2, "8080:80"));
-    cluster.start(&blog);
-    assert_eq!(cluster.server(OTHER, 8080), "shop");
-
-    cluster.view.abilities.insert(node(3), Abilities::OURS);
-    cluster.settle();
-    assert_eq!(
-        cluster.server(OTHER, 8080),
-        "shop",
-        "an upgrade changes no owner"
-    );
-    cluster.stop("blog");
-    cluster.start(&blog);
+    cluster.start(&app("blog", Container, HERE, "8080:80"));
     assert_eq!(cluster.server(OTHER, 8080), "blog");
 }
 
@@ -174,37 +161,6 @@ fn floating_address_gets_its_application_although_the_host_has_reserved_the_port
     cluster.view.members[0].host_addrs.push(FLOATING);
     cluster.settle();
     assert_eq!(cluster.server(FLOATING, 80), "shop");
-}
-
-#[test]
-fn reservation_at_another_host_s_address_closes_nothing_beside_an_old_member() {
-    let mut cluster = Cluster::new();
-    cluster.start(&app("one", Container, 2, "192.0.2.2:80:80"));
-    cluster.start(&app("all", Container, 3, "80:80"));
-    cluster.view.abilities.insert(node(3), Abilities::PROJECTS);
-    cluster.settle();
-    assert_eq!(cluster.server(OTHER, 80), "all");
-}
-
-#[test]
-fn long_range_stays_closed_while_an_old_member_enforces_no_policy_for_it() {
-    let mut cluster = Cluster::with_old_member();
-    cluster.start(&app("one", Container, HERE, "11502:11502"));
-    cluster.start(&app("wide", Container, 2, "11500-11799:11500-11799"));
-    assert_eq!(cluster.server(OTHER, 11600), "");
-    let table = cluster.table();
-    let (_, closed) = table.closed().next().unwrap();
-    assert!(closed.to_string().contains("upgrade all hosts"), "{closed}");
-}
-
-#[test]
-fn barred_range_closes_no_other_one_beside_an_old_member() {
-    let mut cluster = Cluster::with_old_member();
-    cluster.start(&app("first", Declared, HERE, "8000-8002:8000-8002"));
-    cluster.start(&app("second", Declared, HERE, "8000-8299:8000-8299"));
-    cluster.start(&app("third", Container, HERE, "8003-8302:8003-8302"));
-    assert_eq!(cluster.server(OTHER, 8000), "first");
-    assert_eq!(cluster.server(OTHER, 8003), "third");
 }
 
 #[test]

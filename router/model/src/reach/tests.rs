@@ -2,7 +2,9 @@ use super::*;
 use crate::PeerNumber;
 use crate::host::LocalFacts;
 use crate::objects::PolicyMode;
-use crate::objects::{EndpointKind, NetworkView, PublishConflict, Rule, ServiceSpec};
+use crate::objects::{
+    ClosedAt, ClosedPorts, EndpointKind, NetworkView, Obstacle, Rule, ServiceSpec, Span,
+};
 use crate::{AddressPlan, ClusterId, Generation, Label, Proto};
 
 fn label(text: &str) -> Label {
@@ -108,20 +110,16 @@ fn ask(view: &View, from: [u8; 4], to: [u8; 4], traffic: Traffic) -> Reach {
     reach(view, from.into(), to.into(), traffic)
 }
 
+fn closed_by_a_program(port: u16) -> ClosedPorts {
+    let ports = Span::new(Proto::Tcp, port, 1);
+    ClosedPorts::new(ports, ClosedAt::All, Obstacle::UnknownProgram)
+}
+
 #[test]
 fn each_pair_has_its_reason() {
     use Traffic::{Echo, Port};
     let mut view = view();
-    view.closed_ports.push((
-        node(2),
-        PublishConflict {
-            node: node(2),
-            proto: Proto::Tcp,
-            port: 8000,
-            owner: "nginx (pid 812)".to_owned(),
-        }
-        .decode(),
-    ));
+    view.closed_ports.push((node(2), closed_by_a_program(8000)));
     let open = (crate::objects::ALLOW_LABEL.to_owned(), "5432".to_owned());
     view.endpoints[1].labels.extend([open]);
     let (host, far_host) = ([10, 32, 1, 1], [10, 32, 2, 1]);
@@ -254,16 +252,8 @@ fn reserved_ports_and_ports_of_other_programs_are_not_served() {
     };
     assert_eq!(served(&view), [8000, 8001]);
     for (host, port) in [(1, 8001), (2, 8000)] {
-        view.closed_ports.push((
-            node(host),
-            PublishConflict {
-                node: node(host),
-                proto: Proto::Tcp,
-                port,
-                owner: "nginx".to_owned(),
-            }
-            .decode(),
-        ));
+        view.closed_ports
+            .push((node(host), closed_by_a_program(port)));
     }
     assert_eq!(served(&view), [8000]);
 }

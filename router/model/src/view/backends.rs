@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::View;
 use crate::objects::{
-    Abilities, CheckResult, Condition, Endpoint, ForwardedPorts, HealthState, Listeners, Liveness,
-    Service,
+    CheckResult, Condition, Endpoint, ForwardedPorts, HealthState, Listeners, Liveness, Service,
 };
 use crate::traffic::Traffic;
 use crate::{EndpointId, NodeId, Proto};
@@ -172,7 +171,7 @@ impl View {
         self.keep_reachable(&mut replicas);
         let has_checks = !replicas.iter().any(|e| e.is_pod() || is_peer(e));
         let judge = |endpoint: &Endpoint| Objections {
-            is_closed: has_checks && *self.listeners(endpoint) == Listeners::Starting,
+            is_closed: has_checks && endpoint.health().listeners == Listeners::Starting,
             is_unhealthy: has_checks && !self.passes_own_check(endpoint),
             is_draining: self.is_draining(endpoint),
             ..Objections::default()
@@ -187,7 +186,7 @@ impl View {
         others: impl IntoIterator<Item = &'a Endpoint>,
     ) -> bool {
         let judge = |endpoint: &Endpoint| Objections {
-            is_closed: *self.listeners(endpoint) != Listeners::Open,
+            is_closed: endpoint.health().listeners != Listeners::Open,
             is_unhealthy: !self.passes_own_check(endpoint),
             ..Objections::default()
         };
@@ -240,27 +239,17 @@ impl View {
         }
     }
 
-    /// A host that has gone back to an older version leaves its last report.
-    pub fn listeners<'a>(&self, endpoint: &'a Endpoint) -> &'a Listeners {
-        let reported = &endpoint.health().listeners;
-        if *reported == Listeners::Open || self.understands(&endpoint.node, Abilities::LISTENERS) {
-            reported
-        } else {
-            &Listeners::Open
-        }
-    }
-
     fn is_closed_at(&self, endpoint: &Endpoint, port: BackendPort) -> bool {
         match port {
-            BackendPort::Tcp(port) => self.listeners(endpoint).lacks(port),
-            BackendPort::TcpRange => *self.listeners(endpoint) == Listeners::Starting,
+            BackendPort::Tcp(port) => endpoint.health().listeners.lacks(port),
+            BackendPort::TcpRange => endpoint.health().listeners == Listeners::Starting,
             BackendPort::Udp => false,
         }
     }
 
     /// Whether a backend listens on none of the service's ports.
     fn is_closed(&self, service: &Service, endpoint: &Endpoint) -> bool {
-        if *self.listeners(endpoint) == Listeners::Open {
+        if endpoint.health().listeners == Listeners::Open {
             return false;
         }
 
@@ -282,7 +271,7 @@ impl View {
             return checked;
         }
 
-        let listeners = self.listeners(endpoint);
+        let listeners = &endpoint.health().listeners;
         let mut targets = service.single_tcp_targets();
         if let Some(port) = targets.find(|port| listeners.lacks(*port)) {
             return not_listening(listeners, port);
@@ -314,7 +303,7 @@ impl View {
         if service.is_of_containers() && service.spec.health.is_none() {
             return self.own_health(endpoint);
         }
-        if service.spec.health.is_none() || !self.understands(&endpoint.node, Abilities::HEALTH) {
+        if service.spec.health.is_none() {
             return HealthState::just(Condition::Ready);
         }
 
@@ -327,9 +316,7 @@ impl View {
         if let Some(state) = unreachable(endpoint) {
             return state;
         }
-        if self.understands(&endpoint.node, Abilities::DETAILS)
-            && let Some(own) = endpoint.own_check()
-        {
+        if let Some(own) = endpoint.own_check() {
             return self.checked(&own, endpoint);
         }
         HealthState::just(endpoint.engine_health())
@@ -357,7 +344,7 @@ impl View {
         if self
             .endpoints
             .iter()
-            .all(|e| *self.listeners(e) == Listeners::Open)
+            .all(|e| e.health().listeners == Listeners::Open)
         {
             return found;
         }
@@ -365,9 +352,10 @@ impl View {
         for service in self.balanced() {
             let backends = self.selected(service);
             for port in service.single_tcp_targets() {
-                let lacking = backends.iter().filter(|e| self.listeners(e).lacks(port));
+                let lacking = backends.iter().filter(|e| e.health().listeners.lacks(port));
                 if lacking.clone().count() < backends.len() {
-                    let condition = |e| not_listening(self.listeners(e), port).result.condition;
+                    let condition =
+                        |e: &Endpoint| not_listening(&e.health().listeners, port).result.condition;
                     found.extend(lacking.map(|e| (e.id, condition(e))));
                 }
             }

@@ -21,7 +21,7 @@ pub struct WaitingRemoval {
     /// Members that are down, and can't approve.
     #[serde(serialize_with = "names")]
     pub silent: Vec<Node>,
-    /// An older version has signed it.
+    /// Its revocation is signed, so it can't be cancelled.
     pub is_signed: bool,
     /// It was requested with `--stolen`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -33,8 +33,6 @@ pub struct WaitingRemoval {
 /// Why the requesting host needs approvals.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PendingCause {
-    /// These hosts know no removals without them.
-    OlderHosts(Vec<Node>),
     Running,
     /// The node is down, but so are most others, or it was running at the request.
     Down,
@@ -71,10 +69,6 @@ impl WaitingRemoval {
                 "{node} is running, so that may never happen. To remove it now, run on {node}: weft \
                  reset. If it is in the wrong hands, run on {by}: {stolen}"
             ),
-            (PendingCause::OlderHosts(_), None) => format!(
-                "No other administrator can do it now: start one, or add one (weft token), and run \
-                 there: {again}"
-            ),
         }
     }
 }
@@ -92,15 +86,6 @@ impl fmt::Display for WaitingRemoval {
         }
 
         write!(f, ". {}", self.advice())?;
-        if let PendingCause::OlderHosts(older) = &self.cause
-            && (self.is_down || self.is_stolen)
-        {
-            write!(
-                f,
-                ". Or upgrade or remove the hosts with an older weft: {}",
-                list(older)
-            )?;
-        }
         if !self.is_signed {
             let cancel = command!("weft node rm {} --cancel", node);
             write!(f, ". To keep it, run on {by}: {cancel}")?;

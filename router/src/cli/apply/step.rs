@@ -10,7 +10,6 @@ use weft_model::objects::{
 use super::export::service_fields;
 use super::file::{ClusterFile, Listed};
 use crate::cli::policy;
-use crate::cli::service::note_hashing_hosts;
 
 #[derive(Clone, Debug)]
 pub(super) enum Step {
@@ -37,11 +36,11 @@ impl Step {
             Self::RemoveNetwork(name) => client.delete(&routes::remove_network(name))?,
             Self::SetMulticast(spec) => _ = client.post(&routes::SET_MULTICAST.untyped(), spec)?,
             Self::CreateService(spec) => {
-                note_hashing_hosts(&client.post(&routes::CREATE_SERVICE, spec)?)
+                client.post(&routes::CREATE_SERVICE, spec)?;
             }
             Self::UpdateService { old, new } => {
                 let route = routes::update_service(&new.name);
-                note_hashing_hosts(&client.put(&route, &explicit(old, new))?);
+                client.put(&route, &explicit(old, new))?;
             }
             Self::RemoveService(spec) => client.delete(&routes::remove_service(&spec.name))?,
             Self::AddName(spec) => _ = client.post(&routes::ADD_NAME.untyped(), spec)?,
@@ -151,7 +150,6 @@ fn explicit(old: &ServiceSpec, new: &ServiceSpec) -> ServiceSpec {
     spec.proxy_protocol.get_or_insert_default();
     spec.when_unready.get_or_insert_default();
     spec.publish_from.get_or_insert_default();
-    // Daemons before 0.7.0 refuse this field.
     if old.scheduling.is_some() {
         spec.scheduling.get_or_insert_default();
     }

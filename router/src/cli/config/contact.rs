@@ -5,8 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use weft_client::{Client, routes};
-use weft_inspect::hosts::{HostState, HostStatus};
-use weft_model::objects::{Liveness, NodeRow};
+use weft_inspect::hosts::HostStatus;
 
 use super::POLL_INTERVAL;
 
@@ -23,17 +22,12 @@ type Members = BTreeMap<String, String>;
 )]
 struct LostMembers(Vec<String>);
 
-/// Asks all other members. The liveness stands in for the answer of a member that is too old.
+/// Asks all other members.
 pub(super) fn answering(client: &Client) -> Result<Members> {
-    let hosts: Vec<HostStatus> = client.get_recent(&routes::CLUSTER_STATUS)?;
-    let nodes: Vec<NodeRow> = client.get(&routes::NODES)?;
-
-    let answering = hosts.into_iter().filter(|host| match host.state {
-        HostState::TooOld => nodes
-            .iter()
-            .any(|row| row.node == host.node && row.liveness == Liveness::Alive),
-        _ => !host.me && host.version.is_some(),
-    });
+    let hosts: Vec<HostStatus> = client.get(&routes::CLUSTER_STATUS)?;
+    let answering = hosts
+        .into_iter()
+        .filter(|host| !host.me && host.version.is_some());
     Ok(answering
         .map(|host| (host.node, host.name.to_string()))
         .collect())

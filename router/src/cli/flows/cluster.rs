@@ -17,7 +17,7 @@ const PAUSE: Duration = Duration::from_millis(750);
 const MAX_PAUSES: usize = 8;
 
 pub(super) fn flows(choice: &Choice, json: JsonFlag, client: &Client) -> anyhow::Result<()> {
-    let mut map: Map = client.get_recent(&routes::MAP)?;
+    let mut map: Map = client.get(&routes::MAP)?;
     for _ in 0..MAX_PAUSES {
         if !map.measuring {
             break;

@@ -9,8 +9,7 @@ use crate::remote::host::DoctorWarnings;
 
 /// Codes that report a failure of weft itself.
 ///
-/// INVARIANT: each release that has the feature reports its failure with this code, except
-/// for [`STABLE_SINCE_0_6`].
+/// INVARIANT: each release that has the feature reports its failure with this code.
 pub(super) const FAILURES: [&str; 24] = [
     "addresses-missing",
     "attachment-unreadable",
@@ -38,38 +37,20 @@ pub(super) const FAILURES: [&str; 24] = [
     "state-unusable",
 ];
 
-/// Failures that releases before 0.6.0 report under other conditions.
-const STABLE_SINCE_0_6: [&str; 3] = ["external-impaired", "port-held", "port-lost"];
-
-fn is_before_0_6(version: &str) -> bool {
-    let minor = version
-        .strip_prefix("0.")
-        .and_then(|rest| rest.split('.').next()?.parse::<u32>().ok());
-    minor.is_some_and(|minor| minor < 6)
-}
-
 pub(super) struct Baseline<'a> {
     /// Findings of the program that is replaced.
     pub(super) findings: DoctorWarnings,
-    /// Version of the daemon that is replaced.
-    pub(super) version: &'a str,
     /// Codes of `--accept`.
     pub(super) accepted: &'a [String],
 }
 
 impl Baseline<'_> {
     /// Fails if weft has a new failure. Otherwise returns the new findings.
-    pub(super) fn compare(
-        &self,
-        version: &str,
-        mut found: DoctorWarnings,
-    ) -> anyhow::Result<DoctorWarnings> {
-        let has_older = is_before_0_6(self.version) || is_before_0_6(version);
+    pub(super) fn compare(&self, mut found: DoctorWarnings) -> anyhow::Result<DoctorWarnings> {
         // Without an answer, the health is unknown, whatever it was before.
         found.retain(|code, _| code == "no-answer" || !self.findings.contains_key(code));
         for (code, text) in &found {
-            let is_comparable = !has_older || !STABLE_SINCE_0_6.contains(&code.as_str());
-            if is_comparable && FAILURES.contains(&code.as_str()) && !self.accepted.contains(code) {
+            if FAILURES.contains(&code.as_str()) && !self.accepted.contains(code) {
                 bail!("{text}; to continue despite this, add: --accept {code}");
             }
         }
@@ -93,29 +74,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn closed_port_is_a_failure_if_both_versions_report_it_alike() {
-        for code in STABLE_SINCE_0_6 {
-            for (version, next, fails) in [
-                ("0.6.0", "0.10.0", true),
-                ("0.5.0", "0.7.0", false),
-                ("0.7.0", "0.5.0", false),
-            ] {
-                let known = Baseline {
-                    findings: DoctorWarnings::new(),
-                    version,
-                    accepted: &[],
-                };
-                let found = DoctorWarnings::from([(code.to_owned(), String::new())]);
-                assert_eq!(known.compare(next, found).is_err(), fails, "{code}");
-            }
-        }
+    fn only_a_new_failure_of_weft_stops_an_upgrade() {
+        let found = |code: &str| DoctorWarnings::from([(code.to_owned(), String::new())]);
+        let known = Baseline {
+            findings: found("port-held"),
+            accepted: &[],
+        };
+        assert!(known.compare(found("port-lost")).is_err());
+        assert!(known.compare(found("port-held")).unwrap().is_empty());
+        assert_eq!(known.compare(found("of-a-later-check")).unwrap().len(), 1);
     }
 
     #[test]
     fn missing_nodes_are_a_failure_that_the_advised_flag_accepts() {
         let mut known = Baseline {
             findings: DoctorWarnings::new(),
-            version: "0.7.0",
             accepted: &[],
         };
         assert!(known.compare_nodes(3, 3).is_ok());

@@ -103,6 +103,7 @@ declare namespace api {
     me: boolean;
     host_addrs: string[];
     draining?: boolean;
+    too_old?: boolean;
   }
 
   interface PeerRow {

@@ -77,6 +77,7 @@ function hosts(look, containers, events, rate) {
     const peer = peers.get(node.node);
     const path = peer?.paths?.find((way) => way.in_use);
     let [kind, state] = HOST_STATES[node.liveness] ?? ['plain', node.liveness];
+    if (node.too_old) state = 'too old';
     if (kind === 'good' && path?.loss_percent && path.loss_percent >= MUCH_LOSS) [kind, state] = ['warn', `${path.loss_percent} % loss`];
     if (kind === 'good' && node.draining) [kind, state] = ['rest', 'drained'];
     const inside = here.get(node.node) ?? [];

@@ -10,7 +10,6 @@ const ORDER = ['bad', 'warn', 'plain'];
 /** @type {Partial<Record<api.HostState, ui.State>>} */
 const UNKNOWN = {
   'no-answer': ['warn', 'The host does not answer, so its warnings are unknown'],
-  'too-old': ['plain', 'The weft on this host is too old to report its warnings'],
 };
 
 /**

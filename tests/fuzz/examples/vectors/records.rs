@@ -13,7 +13,7 @@ use weft_fuzz::scene::{NOON, address, identity, label};
 use weft_fuzz::vectors::{Entry, read};
 use weft_model::digest::sha256;
 use weft_model::objects::{
-    Abilities, Application, Choice, Endpoint, EndpointKind, Grant, HealthCheck, Kind, ManualName,
+    Application, Choice, Endpoint, EndpointKind, Grant, HealthCheck, Kind, Level, ManualName,
     Network, NetworkExtras, NetworkSettings, NodeInfo, Object, PendingRemoval, PolicyMode,
     PortReservation, Prefer, ProjectPart, ProjectService, PublicKey, PublishConflict, Rule,
     Service, ServicePort, ServiceSpec, ServiceState, Span, TokenUse, TokenUses, Vote, Voters,
@@ -186,7 +186,8 @@ fn objects() -> Vec<(&'static str, Object)> {
                 host_addrs: vec![address(1).ip(), "2001:db8::1".parse().expect("an address")],
                 underlay: vec![address(1), "[2001:db8::1]:6783".parse().expect("one")],
                 tcp_port: NonZeroU16::new(443),
-                caps: Abilities::OURS.0,
+                caps: Level::OURS.to_bits(),
+                started: Level::OURS,
             }),
         ),
         ("endpoint", endpoint(5, EndpointKind::Container)),

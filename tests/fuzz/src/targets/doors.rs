@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use weft_core::crypto::{Cipher, Random};
-use weft_core::fuzz::{Completed, HandshakeSide, JoinMessage, KeyOffer, Parties, without_key};
+use weft_core::fuzz::{
+    Completed, HandshakeSide, JoinMessage, KeyOffer, Parties, accept_key, without_key,
+};
 use weft_core::identity::Identity;
 use weft_core::node::Start;
 use weft_core::session::handshake::{Capabilities, Refusal};
@@ -15,7 +17,7 @@ use weft_model::wire::{DatagramType, FrameKind};
 use weft_model::{Generation, Label, Now, Secret};
 
 use super::Seen;
-use super::frames::{removed, response, restarts, verdict, welcome};
+use super::frames::{level_field, removed, response, restarts, verdict, welcome};
 use crate::pieces::{cut, join as joined, marked};
 use crate::scene::{Host, SCENE, address, identity, label};
 
@@ -71,15 +73,22 @@ fn answer_call(host: &mut Host, inside: &[u8], random: &mut Random) -> bool {
     let Some(call) = last(host, DatagramType::Init) else {
         return false;
     };
-    let Some((half, _)) = HandshakeSide::accept(&SCENE.between(), &identity(2), &call, random)
-    else {
+    let between = SCENE.between();
+    let Some((half, init)) = HandshakeSide::accept(&between, &identity(2), &call, random) else {
         return false;
     };
-    let Some((datagram, _)) = half.respond(identity(1).id(), 6, inside, CIPHER) else {
+    // A valid payload also gets a valid key share.
+    let share = last(host, DatagramType::Response).unwrap_or_default();
+    let (inside, share) = match accept_key(&between, &init, &share, inside, random) {
+        Some((inside, share, _)) => (inside, share),
+        None => (inside.to_vec(), Vec::new()),
+    };
+    let Some((datagram, _)) = half.respond(identity(1).id(), 6, &inside, CIPHER) else {
         return false;
     };
     let before = host.sent.len();
     host.datagram(address(2), &datagram);
+    host.datagram(address(2), &share);
     // A host sends data at once after a valid answer.
     host.sent[before..]
         .iter()
@@ -96,14 +105,15 @@ pub(super) fn handshake_seeds() -> Vec<Vec<u8>> {
     vec![
         joined([&hybrid, &key_share]),
         joined([&key_share, &hybrid]),
-        joined([&call]),
+        joined([&call, &answer]),
         joined([&answer]),
         joined([&answer, &call, &marked(0x73, &[])]),
-        joined([&call, &call]),
-        joined([&marked(2, &response(Some(removed()))), &call]),
+        joined([&hybrid, &key_share, &hybrid]),
+        joined([&marked(2, &response(Some(removed()))), &hybrid, &key_share]),
         joined([
             &marked(2, &response(Some(Refusal::Outdated(Generation(9))))),
-            &call,
+            &hybrid,
+            &key_share,
         ]),
     ]
 }
@@ -119,7 +129,7 @@ pub(super) fn join_payload() -> Vec<u8> {
         name,
         Generation(8),
         capabilities,
-        Vec::<u8>::new(),
+        level_field(),
     ))
 }
 

@@ -18,6 +18,7 @@ use weft_core::store::Table;
 use weft_core::sync;
 use weft_core::sync::{Stores, Sync, SyncEvent};
 use weft_core::token::TokenBody;
+use weft_model::objects::Level;
 use weft_model::objects::Published;
 use weft_model::underlay::UnderlayAddr;
 use weft_model::wire;
@@ -120,8 +121,12 @@ fn answers() -> Vec<Vec<u8>> {
 /// Payload of a member's answer to a handshake, or its reason for refusing.
 pub(super) fn response(refusal: Option<Refusal>) -> Vec<u8> {
     let capabilities = Capabilities::new(weft_core::crypto::Cipher::ChaCha20Poly1305);
-    let extra = Vec::<u8>::new();
-    wire::encode(&(SCENE.generation, 3u64, capabilities, refusal, extra))
+    wire::encode(&(SCENE.generation, 3u64, capabilities, refusal, level_field()))
+}
+
+/// The field of a handshake that announces this release.
+pub(super) fn level_field() -> Vec<u8> {
+    [&[1, 4][..], &Level::OURS.to_bits().to_be_bytes()].concat()
 }
 
 /// A refusal with a record of the roster that removes nobody.

@@ -113,7 +113,7 @@ fn read_all(catalog: &mut Catalog, roster: &Roster) {
         let _ = ring.parts(&owner);
     }
     let _ = (catalog.nodes(), catalog.endpoints(&hidden));
-    let _ = (catalog.conflicts(&hidden), catalog.services());
+    let _ = catalog.services();
     let _ = (catalog.names(), catalog.networks());
     let _ = (catalog.duplicates(), catalog.used_addresses(&removed));
     let destroyed = catalog.destroyed();

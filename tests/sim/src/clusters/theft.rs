@@ -23,7 +23,7 @@ impl Cluster {
                 .filter_map(|(_, shell)| shell.node().roster());
             !rosters.any(|roster| roster.revoked().contains_key(&self.id_of(*host)))
         });
-        let Some(host) = self.one_of(&hosts).filter(|_| !self.is_mixed) else {
+        let Some(host) = self.one_of(&hosts) else {
             return;
         };
 

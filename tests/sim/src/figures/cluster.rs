@@ -8,7 +8,7 @@ use weft_core::crypto::memo;
 use weft_core::node::{Command, CommandError, Input, Reply};
 use weft_core::store::Stored;
 use weft_model::control::TokenRequest;
-use weft_model::objects::{EndpointKind, Kind, NameSpec};
+use weft_model::objects::{EndpointKind, Kind, Level, NameSpec};
 use weft_model::{AddressPlan, Label, NodeId, Now};
 
 use crate::faults::Action;
@@ -49,7 +49,7 @@ impl Cluster {
     /// Returns once all hosts have joined, know the same, and were idle for a while. `None` if that
     /// never happens.
     pub fn settled(seed: u64, hosts: usize) -> Option<Self> {
-        Self::mixed(seed, hosts, Box::new(|_, _| None))
+        Self::mixed(seed, hosts, Box::new(|_, _| Level::OURS))
     }
 
     /// The same with hosts of several versions.
@@ -72,7 +72,7 @@ impl Cluster {
             seed,
             hosts,
             AddressPlan::DEFAULT_RANGE,
-            Box::new(|_, _| None),
+            Box::new(|_, _| Level::OURS),
         )
     }
 

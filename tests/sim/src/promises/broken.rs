@@ -54,8 +54,7 @@ impl Ledger {
         let mut lines = Vec::new();
         let mut digests = BTreeMap::new();
         let mut first: Option<(usize, View)> = None;
-        // Separately for each version: older ones show only the first address of a name.
-        let mut names = BTreeMap::new();
+        let mut names = None;
         for host in 0..hosts {
             let Some(shell) = world.hosts[host].machine.as_mut() else {
                 if !dead.contains(&host) {
@@ -75,9 +74,7 @@ impl Ledger {
             if most_clocks_are_right {
                 self.check_stamps(host, shell, now, &mut lines);
             }
-            let (one, shown) = names
-                .entry(shell.knows)
-                .or_insert_with(|| (host, view.names.clone()));
+            let (one, shown) = names.get_or_insert_with(|| (host, view.names.clone()));
             if let Some(difference) = difference(shown, &view.names) {
                 lines.push(differ("names", (*one, host), &difference));
             }
@@ -209,9 +206,7 @@ impl Ledger {
         let latest = true_wall(now).0 + CLOCK_TOLERATED as u64 + MAX_AHEAD.as_micros() as u64;
         for record in own.into_iter().flatten() {
             let is_shared = record.kind().scope() == Scope::Shared && !record.is_tombstone();
-            // An older version can't correct records of kinds that it doesn't know.
-            let is_known = shell.knows.is_none_or(|last| record.kind() <= last);
-            if is_shared && is_known && record.stamp().wall().0 > latest {
+            if is_shared && record.stamp().wall().0 > latest {
                 lines.push(format!("{host} keeps {record:?} from the future"));
             }
         }

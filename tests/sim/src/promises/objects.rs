@@ -64,9 +64,7 @@ fn lacks(shell: &Shell, record: &Record) -> bool {
     let Some((catalog, roster)) = node.catalog().zip(node.roster()) else {
         return false;
     };
-    shell.knows.is_none_or(|last| record.kind() <= last)
-        && !is_revoked(record, roster)
-        && catalog.shared_object(record.kind(), record.key()).is_none()
+    !is_revoked(record, roster) && catalog.shared_object(record.kind(), record.key()).is_none()
 }
 
 /// A user who removes a node also deletes those of its records that the removing host doesn't

@@ -6,8 +6,8 @@ use weft_core::mutation;
 use weft_core::mutation::Mutation;
 use weft_core::node::{Command, Reply};
 use weft_model::control::TokenRequest;
+use weft_model::objects::Level;
 use weft_model::objects::Liveness;
-use weft_model::objects::older::FIRST_RELEASE;
 use weft_model::view::View;
 use weft_sim::ageing::{self, Options, attach, create, network, remove};
 use weft_sim::faults::Action;
@@ -202,24 +202,8 @@ fn a_backup_brings_no_removed_object_back() {
 }
 
 #[test]
-fn an_older_member_holds_up_the_cleanup_and_status_says_so() {
-    let versions = |host: usize, boots: u64| (host == 2 && boots == 0).then_some(FIRST_RELEASE);
-    let mut cluster = Cluster::mixed(3, 3, Box::new(versions)).unwrap();
-    churn(&mut cluster, 0..100);
-    let waits = view(&mut cluster, 0).waits;
-    assert!(
-        waits[0].to_string().contains("Upgrade weft on host-2"),
-        "{waits:?}"
-    );
-    restart(&mut cluster, 2);
-    churn(&mut cluster, 100..400);
-    assert_eq!(view(&mut cluster, 0).waits, []);
-}
-
-#[test]
-fn a_host_that_missed_a_sweep_and_goes_back_agrees_again() {
-    let versions = |host: usize, boots: u64| (host == 2 && boots == 1).then_some(FIRST_RELEASE);
-    let mut cluster = Cluster::mixed(4, 3, Box::new(versions)).unwrap();
+fn a_host_that_missed_a_sweep_agrees_again() {
+    let mut cluster = Cluster::settled(4, 3).unwrap();
     churn(&mut cluster, 0..40);
     cluster.world.run_for(5 * SECOND);
     cluster.world.act(Action::Crash(2));
@@ -227,9 +211,6 @@ fn a_host_that_missed_a_sweep_and_goes_back_agrees_again() {
     cluster.world.run_for(2 * MINUTE);
     assert!(cluster.disk_size(1) < before, "nothing was swept");
     cluster.world.act(Action::Boot(2));
-    assert_all_show(&mut cluster, &[0, 1], 33);
-    assert_eq!(view(&mut cluster, 2).services.len(), 33);
-    restart(&mut cluster, 2);
     assert_all_show(&mut cluster, &[0, 1, 2], 33);
 }
 
@@ -320,14 +301,6 @@ fn assert_force_is_kept(mut cluster: Cluster, requests: &[bool]) {
 fn a_repeated_removal_stays_forced() {
     assert_force_is_kept(Cluster::settled(6, 6).unwrap(), &[true, false]);
     assert_force_is_kept(Cluster::settled(6, 6).unwrap(), &[false, true]);
-}
-
-#[test]
-fn a_removal_that_waits_among_older_members_stays_forced() {
-    for requests in [&[true][..], &[false, true]] {
-        let versions = |host: usize, _| (host == 4).then_some(FIRST_RELEASE);
-        assert_force_is_kept(Cluster::mixed(6, 6, Box::new(versions)).unwrap(), requests);
-    }
 }
 
 #[test]
@@ -457,7 +430,7 @@ fn small_cluster(seed: u64, hosts: usize) -> Cluster {
         seed,
         hosts,
         "10.9.0.0/18".parse().unwrap(),
-        Box::new(|_, _| None),
+        Box::new(|_, _| Level::OURS),
     )
     .unwrap()
 }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use weft_core::node::Command;
-use weft_model::objects::older;
 use weft_sim::faults::Action;
 use weft_sim::figures::cluster::Cluster;
 use weft_sim::figures::store::spread;
@@ -116,14 +115,4 @@ fn a_host_that_only_its_neighbours_reach_is_reached_through_them() {
         assert!(tries, "from host {host}");
     }
     assert!(cluster.is_whole());
-}
-
-#[test]
-fn hosts_of_the_first_release_are_members_like_others() {
-    let versions = |host: usize, _| host.is_multiple_of(3).then_some(older::FIRST_RELEASE);
-    let mut cluster = Cluster::mixed(5, HOSTS, Box::new(versions)).expect("all join and agree");
-    assert!(cluster.is_whole());
-    assert_eq!(max_sessions(&cluster), HOSTS - 1);
-    within(7, cluster.switch(5..7, Action::Crash));
-    within(15, cluster.switch(5..7, Action::Boot));
 }

@@ -2,6 +2,7 @@
 
 use weft_core::node::Command;
 use weft_model::control::TokenRequest;
+use weft_model::objects::Level;
 use weft_model::objects::{Announcement, ProjectPart, ProjectService, ServiceState};
 use weft_sim::ageing::{attach, create, network};
 use weft_sim::faults::Action;
@@ -171,7 +172,7 @@ fn hosts_that_missed_a_removal_approve_it_once_the_next_node_is_down() {
 #[test]
 fn a_host_without_its_voters_assigns_all_of_its_addresses() {
     let range = "10.9.0.0/20".parse().unwrap();
-    let mut cluster = Cluster::in_range(1, 3, range, Box::new(|_, _| None)).unwrap();
+    let mut cluster = Cluster::in_range(1, 3, range, Box::new(|_, _| Level::OURS)).unwrap();
     cluster.world.run_for(MINUTE);
     crash(&mut cluster, [1, 2]);
     while matches!(cluster.ask(0, attach("default")), Some(Ok(_))) {}

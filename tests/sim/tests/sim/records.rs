@@ -6,6 +6,7 @@ use weft_core::mutation::{self, Mutation};
 use weft_core::node::{Command, Reply};
 use weft_core::thresholds::Thresholds;
 use weft_model::Proto;
+use weft_model::objects::Level;
 use weft_model::objects::{Endpoint, PolicyChange, Rule, ServicePort, ServiceSpec};
 use weft_model::waits::Wait;
 use weft_sim::ageing::{attach, create, network, remove};
@@ -226,7 +227,7 @@ fn without_address(cluster: &mut Cluster, host: usize) -> usize {
 fn containers_of_an_overfull_network_are_reported_and_get_the_next_free_addresses() {
     for name in ["default", "blue"] {
         let range = "10.9.0.0/22".parse().unwrap();
-        let mut cluster = Cluster::in_range(1, 3, range, Box::new(|_, _| None)).unwrap();
+        let mut cluster = Cluster::in_range(1, 3, range, Box::new(|_, _| Level::OURS)).unwrap();
         run_all(&mut cluster, 0, [network("blue", 26)]);
         cluster.world.run_for(MINUTE);
 

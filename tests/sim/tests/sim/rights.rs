@@ -1,21 +1,18 @@
 //! Members that try to exceed their rights.
 
-use std::cell::Cell;
-use std::rc::Rc;
 use std::time::Duration;
 
 use weft_core::crypto::x25519_public;
+use weft_core::mutation::{self, Mutation};
 use weft_core::node::{Command, Deviation};
 use weft_core::roster::Rights;
 use weft_core::session::Trust;
 use weft_core::token::Token;
+use weft_model::Label;
 use weft_model::control::TokenRequest;
-use weft_model::objects::{Endpoint, Grant, NodeInfo, Object, older};
-use weft_model::warning::ClusterWarning;
+use weft_model::objects::{Endpoint, Grant, NodeInfo, Object};
 use weft_model::wire::{self, Message};
-use weft_model::{AddressPlan, Label};
 use weft_sim::faults::Action;
-use weft_sim::figures::cluster::Cluster;
 use weft_sim::liars::forger::{admission, roster_frame, sign};
 use weft_sim::liars::stage::{Stage, administrator, worker};
 
@@ -46,10 +43,7 @@ fn an_invitation_grants_no_more_rights_than_its_issuer_has() {
     let mut stage = Stage::with(1, &[no_publish]).unwrap();
     let forged = forged_invitation(&mut stage);
     let honest = stage.invite(1, administrator()).unwrap();
-    assert!(
-        !Token::parse(&honest).unwrap().body().may_publish(),
-        "for older members"
-    );
+    assert!(!Token::parse(&honest).unwrap().body().may_publish());
 
     stage.stop(1);
     for (host, token) in [(2, forged), (3, honest)] {
@@ -207,16 +201,9 @@ fn a_worker_hides_neither_a_container_nor_a_host_by_using_its_id() {
 }
 
 #[test]
-fn stricter_rules_begin_when_the_last_host_is_upgraded() {
-    let is_upgraded = Rc::new(Cell::new(false));
-    let flag = is_upgraded.clone();
-    let versions = move |host, _| (host == 1 && !flag.get()).then_some(older::FIRST_RELEASE);
-    let cluster =
-        Cluster::with_founder(1, 4, AddressPlan::DEFAULT_RANGE, Box::new(versions)).unwrap();
-    let mut stage = Stage { cluster, seed: 1 };
-    for (host, invitation) in [(1, administrator()), (2, worker()), (3, worker())] {
-        stage.join(host, 0, invitation).unwrap();
-    }
+fn workers_of_an_earlier_version_are_restricted_without_losing_addresses() {
+    mutation::select(Some(Mutation::TrustWorkers));
+    let mut stage = Stage::with(1, &[administrator(), worker(), worker()]).unwrap();
 
     let (giver, removed) = (stage.id(2), stage.id(3));
     let ip = stage.view(0).unwrap().member(&giver).unwrap().prefixes[0]
@@ -235,9 +222,9 @@ fn stricter_rules_begin_when_the_last_host_is_upgraded() {
         .unwrap();
     stage.run(9 * A_WHILE);
     let ring = stage.node(1).unwrap().ring().unwrap().clone();
-    assert!(!stage.roster(0).restricts_workers() && !stage.roster(0).is_sealed(&removed));
+    assert!(!stage.roster(0).restricts_workers());
 
-    is_upgraded.set(true);
+    mutation::select(None);
     stage.stop(1);
     stage.start(1);
     stage.run(9 * A_WHILE);
@@ -249,39 +236,6 @@ fn stricter_rules_begin_when_the_last_host_is_upgraded() {
     for host in 0..3 {
         assert_eq!(stage.node(host).unwrap().ring(), Some(&ring));
     }
-}
-
-#[test]
-fn an_older_worker_lifts_no_restriction_and_is_named_if_it_computes_other_owners() {
-    let versions = |host, _| (host == 1).then_some(older::FIRST_RELEASE);
-    let cluster = Cluster::with_founder(1, 2, AddressPlan::DEFAULT_RANGE, Box::new(versions));
-    let mut stage = Stage {
-        cluster: cluster.unwrap(),
-        seed: 1,
-    };
-    stage.join(1, 0, worker()).unwrap();
-    let giver = stage.id(1);
-    let ip = stage.view(0).unwrap().member(&giver).unwrap().prefixes[0]
-        .hosts()
-        .nth(9)
-        .unwrap();
-    stage.attach(0, Some(ip)).unwrap();
-    stage.run(9 * A_WHILE);
-    assert_eq!(stage.shell(0).unwrap().warnings, []);
-
-    let grants = stage.node(1).unwrap().catalog().unwrap().grants();
-    let (_, gift) = *grants.iter().find(|(by, _)| *by == giver).unwrap();
-    write(&mut stage, 1, Object::Grant(Grant { to: giver, ..gift }));
-    stage.run(9 * A_WHILE);
-    assert_eq!(
-        stage.node(0).unwrap().ring().unwrap().owner(ip),
-        Some(stage.id(0))
-    );
-    let warnings = &stage.shell(0).unwrap().warnings[..];
-    assert!(
-        matches!(warnings, [ClusterWarning::OwnersDiffer { node }] if node.id == giver),
-        "{warnings:?}"
-    );
 }
 
 #[test]

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use weft_core::mutation::{self, Mutation};
 use weft_core::node::{Command, Deviation, Reply};
 use weft_core::roster::Rights;
 use weft_model::Secret;
-use weft_model::objects::{Abilities, AfterTheft, Kind, Lineage, NodeInfo, Object};
+use weft_model::objects::{AfterTheft, Kind, Lineage, Object};
 use weft_sim::faults::Action;
 use weft_sim::liars::forger::{admission, records_frame, revocation, roster_frame, sign};
 use weft_sim::liars::stage::{Stage, administrator, worker};
@@ -16,24 +17,11 @@ fn administrators(seed: u64, count: usize) -> Stage {
     Stage::with(seed, &vec![administrator(); count - 1]).unwrap()
 }
 
-/// Host 0 has removed host 4, and can't get approvals: all others are down. Host 2 has announced
-/// the abilities of 0.5.0.
-fn beside_an_older_host() -> Stage {
+/// Host 0 has removed host 4, and can't get approvals: all others are down. It has no exemptions
+/// either, as with a full chain.
+fn unable_to_remove() -> Stage {
+    mutation::select(Some(Mutation::AlwaysWait));
     let mut stage = administrators(1, 5);
-    let catalog = stage.node(2).unwrap().catalog().unwrap();
-    let info = NodeInfo {
-        caps: Abilities::CONTAINMENT.0 - 1,
-        ..catalog.nodes()[&stage.id(2)].clone()
-    };
-    let info = Object::NodeInfo(info);
-    let older = Deviation::Record {
-        kind: info.kind().0,
-        key: info.key(),
-        value: Some(info.encode(Lineage::default())),
-        ahead: Duration::ZERO,
-    };
-    stage.misbehave(2, older);
-    stage.run(Duration::from_millis(50));
     stage.stop(2);
     remove(&mut stage, 0, 4);
     stage.stop(1);
@@ -148,7 +136,7 @@ fn a_theft_lists_invited_and_silent_hosts_and_removes_none_of_them() {
 
 #[test]
 fn the_secret_is_replaced_only_once_a_waiting_removal_is_in_force() {
-    let mut stage = beside_an_older_host();
+    let mut stage = unable_to_remove();
     let error = remove_stolen(&mut stage, 0, 3).unwrap_err();
     assert!(error.contains("still has access"), "{error}");
     assert_eq!(stage.secret(0), None);
@@ -167,7 +155,7 @@ fn the_secret_is_replaced_only_once_a_waiting_removal_is_in_force() {
 
 #[test]
 fn a_cancelled_removal_replaces_no_secret() {
-    let mut stage = beside_an_older_host();
+    let mut stage = unable_to_remove();
     remove_stolen(&mut stage, 0, 3).unwrap_err();
     stage
         .ask(0, Command::CancelRemoval("host-3".to_owned()))
@@ -367,21 +355,6 @@ fn one_administrator_removes_all_its_running_workers_as_stolen() {
         assert!(remove_stolen(&mut stage, 0, host).unwrap().sealed);
     }
     assert_eq!(stage.roster(0).members().len(), 1);
-}
-
-#[test]
-fn a_waiting_theft_names_the_older_host_and_ends_with_its_removal() {
-    let mut stage = beside_an_older_host();
-    let error = remove_stolen(&mut stage, 0, 3).unwrap_err();
-    for part in [
-        &format!("run there: weft node rm {} --stolen", stage.id(3)),
-        "older weft: host-2",
-    ] {
-        assert!(error.contains(part), "{error}");
-    }
-
-    remove_stolen(&mut stage, 0, 2).unwrap();
-    assert_eq!(stage.roster(0).members().len(), 2);
 }
 
 #[test]

@@ -6,13 +6,12 @@ use std::time::{Duration, Instant};
 use weft_core::mutation::{self, Mutation};
 use weft_core::node::Command;
 use weft_model::objects::Kind;
-use weft_model::objects::older::FIRST_RELEASE;
 use weft_sim::ageing::{attach, create};
 use weft_sim::clusters::{self, Options};
 use weft_sim::faults::Action;
 use weft_sim::figures::cluster::Cluster;
 
-use crate::ageing::{MINUTE, SECOND, done, restart, view};
+use crate::ageing::{MINUTE, SECOND, done, view};
 
 const SERVERS: usize = 3;
 const JOINED_WITHIN: Duration = Duration::from_secs(15);
@@ -131,11 +130,9 @@ fn hosts_are_replaced_without_force() {
     replace_many(1, 200, false);
 }
 
-/// Replaces 40 workers, of which the first has created objects. Host 2 runs the first release in
-/// this start.
-fn aged(older_start: u64) -> Cluster {
-    let versions = move |host, boots| (host == 2 && boots == older_start).then_some(FIRST_RELEASE);
-    let mut cluster = Cluster::mixed(1, SERVERS + 2, Box::new(versions)).unwrap();
+/// Replaces 40 workers, of which the first has created objects.
+fn aged() -> Cluster {
+    let mut cluster = Cluster::settled(1, SERVERS + 2).unwrap();
     for command in create("app") {
         done(&mut cluster, SERVERS, command);
     }
@@ -143,7 +140,6 @@ fn aged(older_start: u64) -> Cluster {
     for first in (1..=40).step_by(2) {
         replace(&mut cluster, first, true);
         if first == 21 {
-            // An older version would keep its own tombstones if it missed their sweep.
             cluster.world.run_for(MINUTE);
             cluster.world.act(Action::Backup(2));
         }
@@ -164,13 +160,11 @@ fn former_containers(cluster: &mut Cluster) -> usize {
 }
 
 #[test]
-fn records_of_removed_hosts_return_only_with_an_older_member() {
-    let mut cluster = aged(1);
+fn records_of_removed_hosts_do_not_return_with_a_backup() {
+    let mut cluster = aged();
     assert_eq!(former_containers(&mut cluster), 0);
     cluster.world.act(Action::Restore(2));
     cluster.world.act(Action::Boot(2));
-    assert!(former_containers(&mut cluster) > 0);
-    restart(&mut cluster, 2);
     assert_eq!(former_containers(&mut cluster), 0);
     let mut left = cluster.records(false);
     // One for each host. Released versions keep unknown kinds, so all versions must.
@@ -184,10 +178,7 @@ fn faults_break_nothing_while_records_of_removed_hosts_are_deleted() {
     mutation::select(Some(Mutation::OldAtOnce));
     let seeds = std::env::var("WEFT_SIM_SEEDS").map_or(200, |count| count.parse().unwrap());
     let fails = |seed: &u64| {
-        let options = Options {
-            mixed: seed.is_multiple_of(5),
-            ..Options::new(3 + *seed as usize % 8)
-        };
+        let options = Options::new(3 + *seed as usize % 8);
         let violations = clusters::run_with(*seed, &options).0.violations;
         violations
             .first()

@@ -144,7 +144,7 @@ fn a_record_in_a_full_log_yields_only_to_a_twin_that_fits() {
         };
         Record::sign(&roster.cluster(), &identity(2), &draft).unwrap()
     };
-    let records: Vec<Record> = (1..=220).map(|n| sign(n, n, 300)).collect();
+    let records: Vec<Record> = (1..=9999).map(|n| sign(n, n, 300)).collect();
     let mut one = catalog(1, &roster);
     insert_all(&mut one, &records, &roster, NOON);
     let writer = identity(2).id();

@@ -120,6 +120,7 @@ fn a_member_at_its_limit_of_descriptions_writes_services_without_them() {
         service
     };
     let catalog = &mut pair.catalogs[0];
+    catalog.set_held_back(Some("why".to_owned()));
     let mut number = 0;
     let error = loop {
         let service = named(number, Some("x".repeat(256)));
@@ -128,7 +129,7 @@ fn a_member_at_its_limit_of_descriptions_writes_services_without_them() {
             Err(error) => break error,
         }
     };
-    assert_eq!(error, WriteError::FullOfDescriptions);
+    assert_eq!(error, WriteError::HeldBack("why".to_owned()));
     assert!(number > 100, "{number}");
     let plain = catalog.put_service(&named(number, None), &identity(1), NOON);
     assert_eq!(plain.unwrap().records.len(), 1);

@@ -16,7 +16,7 @@ use crate::node::space::ownership::Ownership;
 use crate::node::space::{Space, SpaceRequest};
 use crate::roster::Rights;
 use crate::store::Batch;
-use weft_model::objects::{Grant, Kind, Liveness, Object, Service, older};
+use weft_model::objects::{Grant, Kind, Liveness, Object, Service};
 use weft_model::warning::ClusterWarning;
 use weft_model::{NetworkName, NodeId, Now};
 
@@ -177,9 +177,9 @@ impl Cluster {
         request: SpaceRequest,
         out: &mut Vec<Output>,
     ) -> Option<SpaceRequest> {
-        let donation =
-            self.space
-                .donate(now, &request, &self.replica, &self.peers, &self.requests)?;
+        let donation = self
+            .space
+            .donate(now, &request, &self.replica, &self.requests)?;
         match donation {
             Donation::Granted(grants) => self.grant(now, request.caller(), grants, out),
             Donation::Refused(why) => self.refuse(now, request.caller(), &why),
@@ -244,7 +244,7 @@ impl Cluster {
 
     /// Requests a part of each network that too few live hosts have a part of.
     pub(super) fn request_shares(&mut self, now: Now) {
-        if !self.may_write() || !older::is_current() {
+        if !self.may_write() {
             return;
         }
 
@@ -290,7 +290,7 @@ impl Cluster {
         let donor = self
             .space
             .best_donor(net, &attach.tried, &self.replica, &self.peers);
-        if donor.is_none() && self.space.can_reuse(&net, &self.replica, &self.peers) {
+        if donor.is_none() && self.space.can_reuse(&net) {
             return self.request_reuse(now, net, Some(attach), out);
         }
 

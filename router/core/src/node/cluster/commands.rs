@@ -184,27 +184,20 @@ impl Cluster {
 
             Command::CreateNetwork(spec, in_use) => {
                 let existing = self.occupancy.networks(&self.replica, &self.space);
-                let request = network_request(
-                    spec,
-                    in_use,
-                    &existing,
-                    &self.replica,
-                    &self.peers,
-                    &self.space,
-                )?;
+                let request = network_request(spec, in_use, &existing, &self.replica, &self.space)?;
                 self.try_next_block(now, id, request, out);
             }
             Command::RemoveNetwork(name) => {
-                check_removable(&name, &self.replica, &self.peers)?;
+                check_removable(&name, &self.replica)?;
                 self.remove_shared(now, id, Kind::NETWORK, "network", &name, out)?;
             }
             Command::ChangePolicy(changes) => {
-                let edits = PolicyEdits::prepare(&changes, time, &self.replica, &self.peers)?;
+                let edits = PolicyEdits::prepare(&changes, time, &self.replica)?;
                 let written = edits.write(time, &mut self.replica)?;
                 self.publish(now, written, done, out);
             }
             Command::CheckPolicy(changes) => {
-                PolicyEdits::prepare(&changes, time, &self.replica, &self.peers)?;
+                PolicyEdits::prepare(&changes, time, &self.replica)?;
                 out.push(Output::Reply(id, Ok(Reply::Done)));
             }
             Command::Rehearse(rehearsal, change) => {
@@ -230,6 +223,7 @@ impl Cluster {
                 }
                 out.push(Output::Reply(id, Ok(Reply::Token(token.text()))));
             }
+            Command::StartLevel(hosts) => self.start_level_without(now, &hosts, done, out)?,
             Command::Call(token, at, duration) => {
                 self.calls.begin(now, &token, &at, duration)?;
                 out.push(Output::Reply(id, Ok(Reply::Done)));

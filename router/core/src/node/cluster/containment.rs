@@ -1,16 +1,13 @@
-//! An administrator's records that limit what workers and removed keys can do. Older versions
-//! ignore them, so each begins once all members understand it.
+//! An administrator's records that limit what workers and removed keys can do.
 
 use std::time::Duration;
 
 use super::Cluster;
 use crate::mutation::{self, Mutation};
 use crate::node::io::Output;
-use crate::node::removal::exempt::without_seals;
-use crate::node::replica::Replica;
 use crate::node::space::ownership::{Ownership, Room};
 use crate::roster::Note;
-use weft_model::objects::{Abilities, Confirmation, Object};
+use weft_model::objects::{Confirmation, Object};
 use weft_model::warning::ClusterWarning;
 use weft_model::{NodeId, Now};
 
@@ -26,7 +23,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn may_seal(&self) -> bool {
+    pub(super) fn may_seal() -> bool {
         // Seals would hide mistakes in the rules for unsealed removals.
         let unsealed = [
             Mutation::NeverSeal,
@@ -34,14 +31,11 @@ impl Cluster {
             Mutation::CountThePresent,
         ];
         !unsealed.into_iter().any(mutation::is_on)
-            && self
-                .peers
-                .all_understand(Abilities::CONTAINMENT, &self.replica)
     }
 
     /// Seals the removals that their issuers have not sealed.
     pub(super) fn seal_removals(&mut self, now: Now, out: &mut Vec<Output>) {
-        if !self.knows_the_present() || !self.may_seal() {
+        if !self.knows_the_present() || !Self::may_seal() {
             return;
         }
 
@@ -86,7 +80,6 @@ impl Cluster {
     pub(super) fn restrict_workers(&mut self, now: Now, out: &mut Vec<Output>) {
         if self.replica.roster().restricts_workers()
             || (self.has_workers() && !self.knows_the_present())
-            || without_seals(&self.replica, &self.peers).next().is_some()
             || mutation::is_on(Mutation::TrustWorkers)
         {
             return;
@@ -102,44 +95,6 @@ impl Cluster {
     fn has_workers(&self) -> bool {
         let roster = self.replica.roster();
         self.replica.member_ids().any(|id| roster.is_worker(&id))
-    }
-
-    /// Warns of older workers that resolve a conflict of grants differently.
-    pub(super) fn check_older_workers(&mut self, out: &mut Vec<Output>) {
-        let Replica { meta, catalog, .. } = &self.replica;
-        if !meta.roster.restricts_workers()
-            || !self.has_caught_up()
-            || self.space.awaits_administrator()
-        {
-            return;
-        }
-
-        let older: Vec<NodeId> = without_seals(&self.replica, &self.peers).collect();
-        let owners = || Ownership::of(meta, catalog).ring.parts_by_owner();
-        if older.is_empty()
-            || Ownership::on_older_versions(meta, catalog).parts_by_owner() == owners()
-        {
-            return;
-        }
-        for id in older {
-            let node = self.replica.describe_node(&id);
-            self.upkeep
-                .warn_once(ClusterWarning::OwnersDiffer { node }, out);
-        }
-    }
-
-    /// Warns of members that went back to a version in which a removal has no effect.
-    pub(super) fn check_older_rosters(&mut self, out: &mut Vec<Output>) {
-        let older: Vec<NodeId> = without_seals(&self.replica, &self.peers).collect();
-        if older.is_empty() || !self.replica.roster().needs_seals() {
-            return;
-        }
-
-        for id in older {
-            let node = self.replica.describe_node(&id);
-            self.upkeep
-                .warn_once(ClusterWarning::MembersDiffer { node }, out);
-        }
     }
 
     /// Makes the workers' grants that are in force permanent.
@@ -158,19 +113,12 @@ impl Cluster {
             return;
         }
 
-        let (mut confirmations, copies) = self.space.take_duties();
+        let mut confirmations = self.space.take_unconfirmed();
         let rank = room.next_rank(self.trusted_seconds(now));
         for confirmation in &mut confirmations {
             confirmation.rank = rank;
         }
         self.write_confirmations(now, confirmations, room, out);
-        for grant in copies {
-            let copy = Object::Grant(grant);
-            // A full log has its own warning.
-            if !self.has_written(&copy) {
-                let _ = self.put(now, &copy, Vec::new(), out);
-            }
-        }
     }
 
     /// Returns whether there was room for all.

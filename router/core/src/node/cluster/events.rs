@@ -89,6 +89,17 @@ impl Cluster {
                     .on_seen_at(now, path, seen, &self.config.underlay);
                 self.store_addresses(now, changed, out);
             }
+            SessionEvent::Announced {
+                peer,
+                generation,
+                level,
+            } => {
+                let has_changed = self.peers.on_announced(now, peer, generation, level);
+                if has_changed {
+                    self.changes.mark_view();
+                    self.update_level(now, out);
+                }
+            }
             SessionEvent::Accepting { transport, .. } => {
                 self.peers.add_receiver(transport);
                 self.changes.mark_tunnels();

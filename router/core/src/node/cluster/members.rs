@@ -35,7 +35,7 @@ impl Cluster {
     /// Handles a change of the roster: adds new members as peers, and disconnects removed ones.
     pub(super) fn on_roster(&mut self, now: Now, out: &mut Vec<Output>) {
         self.add_peers(now, self.replica.member_ids().collect(), out);
-        self.replica.limit_roster();
+        self.update_level(now, out);
         self.classify_removals(out);
         self.disconnect_removed(now, out);
         self.update_secret(now, out);
@@ -101,7 +101,7 @@ impl Cluster {
         } else if self.writing.refusal().is_some() {
             Some("this member's disk is full or broken; run there: weft status")
         } else {
-            roster_refusal(request, &self.replica.id(), self.replica.roster())
+            self.join_refusal(request)
         };
         if let Some(why) = refusal {
             return self.admissions.refuse(handle, why);
@@ -146,6 +146,13 @@ impl Cluster {
         }
     }
 
+    fn join_refusal(&self, request: &JoinRequest) -> Option<&'static str> {
+        if request.level < self.peers.levels().started() {
+            return Some("this weft is too old for the cluster; install the version of its hosts");
+        }
+        roster_refusal(request, &self.replica.id(), self.replica.roster())
+    }
+
     /// Counts a use of one of this node's own tokens. The batch must be durable before the joining
     /// node is accepted.
     pub(super) fn count_use(
@@ -168,14 +175,13 @@ impl Cluster {
 
     fn admit(&mut self, now: Now, request: &JoinRequest, out: &mut Vec<Output>) {
         // The joining node decides when it confirms, and the issuer may have been removed since.
-        if let Some(why) = roster_refusal(request, &self.replica.id(), self.replica.roster()) {
+        if let Some(why) = self.join_refusal(request) {
             return self.admissions.refuse(request.handle, why);
         }
         if self.replica.roster().is_member(&request.id) {
             return self.persist(now, Batch::new(), vec![Then::Welcome(request.handle)], out);
         }
 
-        // A worker must not be able to prevent this by announcing an older version.
         if !request.token.may_invite() {
             self.restrict_workers(now, out);
         }
@@ -366,10 +372,8 @@ impl Cluster {
         // A repeated request keeps `--force`.
         removal.is_forced |= was_forced_here(&subject, &self.replica);
 
-        // Older members approve only when they see a signed revocation that waits.
         let roster = self.replica.roster();
-        if !roster.has_revoked(&me, &subject)
-            && (roster.has_older_members() || self.removals.may_revoke_now(&me, &subject, roster))
+        if !roster.has_revoked(&me, &subject) && self.removals.may_revoke_now(&me, &subject, roster)
         {
             self.revoke(now, &subject, out)
                 .map_err(CommandError::conflict)?;
@@ -569,7 +573,7 @@ impl Cluster {
         self.adopt_objects(now, subject, last, out);
         let seal = Note::seal(&sha256(&issued.bytes));
         self.publish_removal(now, issued, out);
-        if !self.replica.roster().is_member(subject) && self.may_seal() {
+        if !self.replica.roster().is_member(subject) && Self::may_seal() {
             self.publish_note(now, seal, out);
         }
         Ok(())

@@ -91,12 +91,12 @@ impl Cluster {
                 result?;
             }
             Command::RemoveNetwork(name) => {
-                check_removable(&name, replica, &self.peers)?;
+                check_removable(&name, replica)?;
                 replica.remove(Kind::NETWORK, &label_key(&name), time)?;
             }
             Command::SetMulticast(network, on) => _ = set_multicast(&network, on, time, replica)?,
             Command::ChangePolicy(changes) => {
-                PolicyEdits::prepare(&changes, time, replica, &self.peers)?.write(time, replica)?;
+                PolicyEdits::prepare(&changes, time, replica)?.write(time, replica)?;
             }
             _ => {
                 let text = "this command can't be checked in advance";
@@ -120,7 +120,7 @@ impl Cluster {
     ) -> Result<(), CommandError> {
         let (replica, peers, space) = (&mut self.replica, &self.peers, &mut self.space);
         let existing = self.occupancy.networks(replica, space);
-        let request = network_request(spec, in_use, &existing, replica, peers, space)?;
+        let request = network_request(spec, in_use, &existing, replica, space)?;
         let block = next_block(&request, replica, peers, space, &self.requests);
         let net = block
             .ok_or_else(|| no_block(&request, replica, peers, space))?

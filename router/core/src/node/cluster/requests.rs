@@ -15,7 +15,7 @@ use crate::node::removal::unconfirmed_farewell;
 use crate::node::requests::{Caller, EarlyRequest, Waiting};
 use crate::node::space::SpaceRequest;
 use crate::roster::Rights;
-use weft_model::objects::{Abilities, Liveness};
+use weft_model::objects::Liveness;
 use weft_model::wire::Message;
 use weft_model::{NodeId, Now, wire};
 
@@ -48,7 +48,9 @@ impl Cluster {
         out: &mut Vec<Output>,
     ) -> Result<(), Purpose> {
         let me = self.replica.id();
-        let peers = self.peers.confirming(&self.replica);
+        let mut peers = self.peers.alive();
+        // A host that is just joining has no rules yet.
+        peers.retain(|id| self.replica.catalog.node(id).is_some());
         if peers.is_empty() {
             self.conclude(now, purpose, Some((me, Answer::Granted)), out);
             return Ok(());
@@ -66,17 +68,10 @@ impl Cluster {
         peer: NodeId,
         request: &Request,
     ) -> Result<(), CommandError> {
-        let (wanted, purpose) = match request {
-            Request::Query(_) => (Abilities::DIAGNOSTICS, Purpose::Query { command }),
-            _ => (Abilities::HEALTH, Purpose::InForce { command }),
+        let purpose = match request {
+            Request::Query(_) => Purpose::Query { command },
+            _ => Purpose::InForce { command },
         };
-        if !self.peers.understands(&peer, wanted, &self.replica) {
-            return Err(CommandError::unavailable(format!(
-                "node {} runs an older weft without this feature; upgrade it",
-                self.replica.name_of(&peer)
-            )));
-        }
-
         self.send_request(now, [peer], request, purpose)
             .map_err(|_| CommandError::too_many_requests())
     }
@@ -84,7 +79,7 @@ impl Cluster {
     /// Asks a returning member to answer once its kernel has routes to this host. Called again
     /// after each timeout.
     pub(super) fn request_routes(&mut self, now: Now, peer: NodeId) {
-        if self.peers.awaits_routes(&peer, &self.replica) {
+        if self.peers.awaits_routes(&peer) {
             let request = Request::InForce { upto: 0 };
             let sent = self.send_request(now, [peer], &request, Purpose::Routes { peer });
             if sent.is_ok() {

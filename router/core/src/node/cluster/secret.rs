@@ -7,7 +7,7 @@ use crate::node::io::{CommandError, Output};
 use crate::node::rekeying::{missing_acceptance, secrets_to_accept};
 use crate::node::space::ownership::Ownership;
 use crate::roster::Rights;
-use weft_model::objects::{Abilities, Grant, Kind, Object};
+use weft_model::objects::{Grant, Kind, Object};
 use weft_model::warning::ClusterWarning;
 use weft_model::{NodeId, Now};
 
@@ -25,7 +25,14 @@ impl Cluster {
             .roster()
             .check_current()
             .map_err(CommandError::conflict)?;
-        self.peers.require(Abilities::REKEYING, &self.replica)?;
+        let never_started = self.replica.never_started();
+        if let Some(first) = never_started.first() {
+            return Err(CommandError::conflict(format!(
+                "{} has joined but never started; start weft there, or run: {}",
+                never_started.join(", "),
+                weft_model::command!("weft node rm {}", first)
+            )));
+        }
 
         let time = self.time(now);
         let replica = &mut self.replica;
@@ -61,7 +68,7 @@ impl Cluster {
 
     /// Voids everything that a removed node signs from now on. The command reports a failure.
     fn close_log(&mut self, now: Now, subject: &NodeId, out: &mut Vec<Output>) {
-        if !self.may_seal() || !self.has_all_records_of(subject) {
+        if !Self::may_seal() || !self.has_all_records_of(subject) {
             return;
         }
         self.seal_removal(now, subject, out);
@@ -71,7 +78,7 @@ impl Cluster {
 
         let catalog = &self.replica.catalog;
         let roster = self.replica.roster();
-        // A worker's other grants could take effect with a later removal, or on an older version.
+        // A worker's other grants could take effect with a later removal.
         let ownership = Ownership::of(&self.replica.meta, catalog);
         let wanted = |grant: &Grant| !roster.is_worker(subject) || ownership.needs(subject, grant);
 

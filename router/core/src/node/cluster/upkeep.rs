@@ -13,7 +13,7 @@ use crate::roster::Rights;
 use crate::store::Batch;
 use crate::sync::Past;
 use crate::thresholds::Thresholds;
-use weft_model::objects::{Abilities, Endpoint, Kind, NodeInfo, Object};
+use weft_model::objects::{Endpoint, NodeInfo, Object};
 use weft_model::warning::ClusterWarning;
 use weft_model::{Generation, Now, warning};
 
@@ -81,7 +81,6 @@ impl Cluster {
         // Record this node's voters as soon as it may write.
         self.space.wake(now);
         self.write_node_info(now, out);
-        self.write_conflicts(now, out);
     }
 
     /// Gives containers from a former cluster an address in this one.
@@ -186,8 +185,6 @@ impl Cluster {
 
         self.removals.recheck_witnesses();
         self.seal_removals(now, out);
-        self.check_older_workers(out);
-        self.check_older_rosters(out);
         self.space.recheck_removals();
         self.remove_vanished(now, out);
         let dropped = self
@@ -245,7 +242,8 @@ impl Cluster {
             host_addrs: self.config.host_addrs.iter().copied().take(8).collect(),
             underlay: self.peers.own_addresses(&self.config.underlay, Rights(0)),
             tcp_port: self.config.tcp_port,
-            caps: Abilities::announced().0,
+            caps: self.config.level.to_bits(),
+            started: self.peers.levels().started(),
         };
         // The record always fits: eight addresses of each kind, four that peers see, and one name.
         let _ = self.put(now, &Object::NodeInfo(info), Vec::new(), out);
@@ -260,21 +258,6 @@ impl Cluster {
                 .record_start(&self.replica.me, self.time(now))
         {
             self.publish(now, written, Vec::new(), out);
-        }
-    }
-
-    pub(super) fn write_conflicts(&mut self, now: Now, out: &mut Vec<Output>) {
-        if !self.lifecycle.is_ready() {
-            return;
-        }
-
-        let (stale, current) = self.upkeep.conflict_records(&self.replica);
-        for key in stale {
-            let _ = self.remove(now, Kind::PUBLISH_CONFLICT, &key, Vec::new(), out);
-        }
-        for conflict in current {
-            // Ignore a full log: `weft service ls` on this host still shows the conflicts.
-            let _ = self.put(now, &Object::PublishConflict(conflict), Vec::new(), out);
         }
     }
 
@@ -330,8 +313,7 @@ impl Cluster {
         // A backup can bring back what was deleted without a sweep. But nobody can sweep the log of
         // a removed node.
         let [records, ..] = self.replica.catalog.usage();
-        let may_sweep = self.peers.all_understand(Abilities::CLEANUP, &self.replica);
-        if !may_sweep || records.reaches(Thresholds::current().urgent_percent) {
+        if records.reaches(Thresholds::current().urgent_percent) {
             let unanimous = unanimous_revision(&self.replica, &self.sync);
             let collected = self.replica.catalog.collect(self.time(now), unanimous);
             self.writing.store(collected, out);
@@ -340,19 +322,8 @@ impl Cluster {
         if !self.may_write() || self.writing.refusal().is_some() {
             return;
         }
-        if may_sweep {
-            self.replica.catalog.forget_returned();
-            let settled = settled_records(&self.replica, &self.peers, &self.sync);
-            self.sweep(now, settled, out);
-        } else {
-            let written = self
-                .replica
-                .catalog
-                .replace_returned(&self.replica.me, self.time(now));
-            if !written.records.is_empty() {
-                self.publish(now, written, Vec::new(), out);
-            }
-        }
+        let settled = settled_records(&self.replica, &self.peers, &self.sync);
+        self.sweep(now, settled, out);
     }
 
     fn clean_up_removed(&mut self, now: Now, out: &mut Vec<Output>) {
@@ -369,7 +340,7 @@ impl Cluster {
 
     /// Makes room before a command, if many objects were removed lately.
     pub(super) fn make_room(&mut self, now: Now, out: &mut Vec<Output>) {
-        if !self.cleanup.needs_room(now, &self.replica, &self.peers) {
+        if !self.cleanup.needs_room(now, &self.replica) {
             return;
         }
         self.cleanup.delay_next_question(now);

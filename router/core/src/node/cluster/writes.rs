@@ -68,6 +68,7 @@ impl Cluster {
         then: Vec<Then>,
         out: &mut Vec<Output>,
     ) {
+        self.start_level_if_used(now, out);
         self.hold_back(&written);
         let mut all = vec![Then::Publish(written.records)];
         all.extend(then);
@@ -195,7 +196,7 @@ impl Cluster {
 
         let changes = self.replica.catalog.take_changes();
         if !changes.nodes.is_empty() {
-            self.replica.limit_roster();
+            self.read_levels(now, &changes.nodes, out);
         }
         for peer in &changes.nodes {
             // The record of a removed node still counts, but nobody connects to it.

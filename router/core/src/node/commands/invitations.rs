@@ -11,7 +11,7 @@ use crate::roster::Rights;
 use crate::session::Trust;
 use crate::token::{MAX_ADDRESSES, MAX_MEMBERS, Token, TokenBody, TokenMember};
 use weft_model::control::TokenRequest;
-use weft_model::objects::{Abilities, NodeInfo};
+use weft_model::objects::NodeInfo;
 use weft_model::public::is_public;
 use weft_model::underlay::{HostName, of_each_scope};
 use weft_model::{ErrorKind, NodeId};
@@ -45,9 +45,6 @@ pub(in crate::node) fn mint_token(
     let rights = rights_of(request, replica.rights());
     let is_limited = rights != Rights::ALL || request.ephemeral;
     let limit = is_limited.then(|| TokenMember::limiting(rights, request.ephemeral));
-    if limit.is_some() {
-        peers.require(Abilities::POLICY, replica)?;
-    }
 
     let body = TokenBody {
         cluster: replica.meta.cluster,
@@ -75,7 +72,6 @@ pub(in crate::node) fn mint_token(
 /// Returns the rights of the invited host.
 fn rights_of(request: &TokenRequest, own: Rights) -> Rights {
     let mut rights = Rights::ALL;
-    // Members before 0.6.0 don't check the issuer's rights.
     if request.no_publish || !own.has(Rights::PUBLISH) {
         rights = rights.without(Rights::PUBLISH);
     }

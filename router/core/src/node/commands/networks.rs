@@ -13,11 +13,10 @@ use crate::node::purpose::NetworkRequest;
 use crate::node::replica::Replica;
 use crate::node::requests::Requests;
 use crate::node::space::Space;
-use crate::node::view::announcing;
 use crate::roster::Rights;
 use weft_model::in_use::{InUse, User, losers, named, users};
 use weft_model::objects::{
-    Abilities, Endpoint, Liveness, Network, NetworkSettings, NetworkSpec, NetworkView, PolicyMode,
+    Endpoint, Liveness, Network, NetworkSettings, NetworkSpec, NetworkView, PolicyMode,
     RequestedBlock, default_network,
 };
 use weft_model::{ErrorKind, NetworkName, NodeId, WallMicros};
@@ -33,7 +32,6 @@ pub(in crate::node) fn network_request(
     mut in_use: Vec<InUse>,
     existing: &[NetworkView],
     replica: &Replica,
-    peers: &Peers,
     space: &Space,
 ) -> Result<NetworkRequest, CommandError> {
     if spec.name.as_str() == "node" {
@@ -42,9 +40,6 @@ pub(in crate::node) fn network_request(
         return Err(CommandError::new(ErrorKind::Invalid, why));
     }
     check_free_name(&spec.name, replica)?;
-    if spec.internal {
-        peers.require(Abilities::POLICY, replica)?;
-    }
 
     in_use.extend(members_addresses(replica));
     let block = spec
@@ -96,7 +91,6 @@ pub(in crate::node) fn write_network(
 pub(in crate::node) fn check_removable(
     name: &NetworkName,
     replica: &Replica,
-    peers: &Peers,
 ) -> Result<(), CommandError> {
     if *name == default_network() {
         let text = "the network \"default\" can't be removed: it contains the hosts, and \
@@ -105,7 +99,7 @@ pub(in crate::node) fn check_removable(
     }
 
     // A host that can't create a network can't reserve one either.
-    let mut hosts = announcing(&peers.abilities(replica), Abilities::PROJECTS);
+    let mut hosts: BTreeSet<NodeId> = replica.member_ids().collect();
     hosts.retain(|id| replica.roster().rights_of(id).has(Rights::PUBLISH));
     let parts = replica.catalog.projects(&hosts);
     let user = parts.iter().find(|(_, part)| part.networks.contains(name));

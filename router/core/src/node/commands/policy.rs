@@ -4,11 +4,8 @@ use std::collections::BTreeSet;
 
 use crate::catalog::Written;
 use crate::node::io::CommandError;
-use crate::node::peers::Peers;
 use crate::node::replica::Replica;
-use weft_model::objects::{
-    Abilities, Kind, ModeSpec, NetworkSettings, Object, PolicyChange, PolicyMode, WriteError,
-};
+use weft_model::objects::{ModeSpec, NetworkSettings, Object, PolicyChange, WriteError};
 use weft_model::{ErrorKind, WallMicros};
 
 /// Objects to write, and objects to remove after that.
@@ -24,7 +21,6 @@ impl PolicyEdits {
         changes: &[PolicyChange],
         wall: WallMicros,
         replica: &Replica,
-        peers: &Peers,
     ) -> Result<Self, CommandError> {
         let mut edits = Self::default();
         let mut keys = BTreeSet::new();
@@ -32,12 +28,6 @@ impl PolicyEdits {
         for change in changes {
             match change {
                 PolicyChange::Allow(rule) => {
-                    if rule.kind() == Kind::EXTENDED_RULE
-                        && let Err(why) = peers.require(Abilities::EXTENDED_POLICY, replica)
-                    {
-                        return Err(CommandError::conflict(format!("{rule}: {why}")));
-                    }
-
                     let is_new = keys.insert(rule.key());
                     if !is_new {
                         return Err(CommandError::conflict(format!(
@@ -54,7 +44,7 @@ impl PolicyEdits {
                     };
                     edits.removed.push(stored);
                 }
-                PolicyChange::Mode(spec) => edits.written.extend(with_mode(spec, replica, peers)?),
+                PolicyChange::Mode(spec) => edits.written.extend(with_mode(spec, replica)?),
             }
         }
 
@@ -88,17 +78,10 @@ impl PolicyEdits {
 }
 
 /// Returns the network's new settings, or `None` if it has this mode.
-fn with_mode(
-    spec: &ModeSpec,
-    replica: &Replica,
-    peers: &Peers,
-) -> Result<Option<Object>, CommandError> {
+fn with_mode(spec: &ModeSpec, replica: &Replica) -> Result<Option<Object>, CommandError> {
     let ModeSpec { network, mode } = spec;
     if replica.network(network).is_none() {
         return Err(CommandError::no_network(network));
-    }
-    if *mode == PolicyMode::Enforce {
-        peers.require(Abilities::POLICY, replica)?;
     }
 
     let present = replica.catalog.network_settings(network);

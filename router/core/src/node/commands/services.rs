@@ -1,5 +1,4 @@
-//! Checks new and changed services against the other services, the containers and the members'
-//! abilities.
+//! Checks new and changed services against the other services and the containers.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -7,7 +6,7 @@ use std::sync::Arc;
 use crate::node::io::CommandError;
 use crate::node::peers::Peers;
 use crate::node::replica::Replica;
-use weft_model::objects::{Abilities, PublishedPort, Service, ServiceError, ServiceSpec};
+use weft_model::objects::{PublishedPort, Service, ServiceError, ServiceSpec};
 
 /// Returns the service to create. It has no virtual IP yet.
 pub(in crate::node) fn new_service(
@@ -20,9 +19,7 @@ pub(in crate::node) fn new_service(
     spec.check_name(&services)?;
     check_record(&spec, &services, replica, peers)?;
 
-    let service = spec.over(None).at(Ipv4Addr::UNSPECIFIED);
-    check_enforceable(&service.spec, None, replica, peers)?;
-    Ok(service)
+    Ok(spec.over(None).at(Ipv4Addr::UNSPECIFIED))
 }
 
 pub(in crate::node) fn updated_service(
@@ -37,9 +34,7 @@ pub(in crate::node) fn updated_service(
     };
     check_record(&spec, &services, replica, peers)?;
 
-    let service = spec.over(Some(&old.spec)).at(old.vip);
-    check_enforceable(&service.spec, Some(&old.spec), replica, peers)?;
-    Ok(service)
+    Ok(spec.over(Some(&old.spec)).at(old.vip))
 }
 
 /// Published ports that must be free on all hosts. A port of a range need not be: it stays with its
@@ -106,22 +101,4 @@ fn check_record(
         .iter()
         .flat_map(|node| replica.catalog.endpoints_of(node));
     spec.check_record(services, containers)
-}
-
-/// Fails if a member would publish the service's ports for more clients than the service lists.
-fn check_enforceable(
-    spec: &ServiceSpec,
-    old: Option<&ServiceSpec>,
-    replica: &Replica,
-    peers: &Peers,
-) -> Result<(), CommandError> {
-    let is_unchanged =
-        old.is_some_and(|old| old.publish_from == spec.publish_from && old.ports == spec.ports);
-    if spec.publish_from.is_none() || is_unchanged {
-        return Ok(());
-    }
-
-    peers
-        .require(Abilities::EXTENDED_POLICY, replica)
-        .map_err(|why| CommandError::conflict(format!("--publish-from: {why}")))
 }

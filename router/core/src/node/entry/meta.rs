@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::crypto::Random;
 use crate::identity::Identity;
+use crate::mutation;
 use crate::mutation::Mutation;
 use crate::node::io::NodeConfig;
 use crate::roster::{Roster, RosterError};
 use crate::secrets::Secrets;
 use crate::store::{Batch, Later, Stored, Table};
-use crate::{mutation, store};
 use weft_model::underlay::UnderlayAddr;
 use weft_model::{ClusterId, Generation, NodeId, Secret, WallMicros, wire};
 
@@ -237,7 +237,7 @@ pub(in crate::node) fn next_generation(stored: &Stored, wall: WallMicros) -> Opt
 pub(in crate::node) fn generation_batch(generation: Generation) -> Batch {
     let row = generation.0.to_be_bytes().to_vec();
     let row = (Table::Cluster.key(&[GENERATION]), Some(row));
-    Batch(vec![row, store::format_row()])
+    Batch(vec![row])
 }
 
 #[cfg(test)]

@@ -16,6 +16,8 @@ const ABSENT_AFTER: Duration = Duration::from_secs(600);
 impl Peers {
     pub(in crate::node) fn liveness(&self, id: &NodeId) -> Liveness {
         match self.membership.liveness(id) {
+            // Hosts of the previous release may report it as alive.
+            _ if self.levels.is_too_old(id) => Liveness::Down,
             Liveness::Alive if self.silent.contains(id) => Liveness::Silent,
             liveness => liveness,
         }
@@ -35,6 +37,11 @@ impl Peers {
         *id != self.own_id && self.shown_liveness(id) == Liveness::Down
     }
 
+    /// Whether a member is down, and not merely refused because of its version.
+    pub(in crate::node) fn seems_dead(&self, id: &NodeId) -> bool {
+        self.is_down(id) && !self.levels.is_refused(id)
+    }
+
     /// Notes which members are down, and which of them have become absent.
     pub(in crate::node) fn count_absence(
         &mut self,
@@ -42,6 +49,7 @@ impl Peers {
         members: impl Iterator<Item = NodeId>,
         changes: &mut Changes,
     ) {
+        self.levels.expire(now);
         self.down_since = members
             .filter(|id| self.shown_liveness(id) == Liveness::Down)
             .map(|id| (id, self.down_since.get(&id).copied().unwrap_or(now)))
@@ -67,7 +75,8 @@ impl Peers {
 
     /// Peers that are not down.
     pub(in crate::node) fn alive(&self) -> BTreeSet<NodeId> {
-        self.membership.alive().map(|(id, _)| id).collect()
+        let alive = self.membership.alive().map(|(id, _)| id);
+        alive.filter(|id| !self.levels.is_too_old(id)).collect()
     }
 
     pub(in crate::node) fn set_silent(

@@ -5,8 +5,7 @@
 use super::Peers;
 use crate::catalog::Catalog;
 use crate::node::changes::Changes;
-use crate::node::replica::Replica;
-use weft_model::objects::{Abilities, Endpoint, Liveness};
+use weft_model::objects::{Endpoint, Liveness};
 use weft_model::{NodeId, Now};
 
 impl Peers {
@@ -29,11 +28,9 @@ impl Peers {
         must_confirm
     }
 
-    /// Whether a member has yet to confirm its routes, and is able to.
-    pub(in crate::node) fn awaits_routes(&self, peer: &NodeId, replica: &Replica) -> bool {
-        self.returning.contains(peer)
-            && self.membership.liveness(peer) == Liveness::Alive
-            && self.understands(peer, Abilities::HEALTH, replica)
+    /// Whether a member has yet to confirm its routes.
+    pub(in crate::node) fn awaits_routes(&self, peer: &NodeId) -> bool {
+        self.returning.contains(peer) && self.liveness(peer) == Liveness::Alive
     }
 
     /// Lets a member get connections again. A refusal also ends the wait, because it may be about

@@ -34,7 +34,9 @@ pub(in crate::node) fn vanished_members(now: Now, replica: &Replica, peers: &Pee
         return Vec::new();
     }
 
-    peers.down_for(now, TIMEOUT)
+    let mut vanished = peers.down_for(now, TIMEOUT);
+    vanished.retain(|id| !peers.levels().is_too_old(id));
+    vanished
 }
 
 pub(in crate::node) fn is_ephemeral(id: &NodeId, replica: &Replica) -> bool {

@@ -1,7 +1,7 @@
 //! Decides which of this node's pending removals need no approvals.
 //!
 //! Approvals can be impossible: the hosts that would count are dead, replaced or stolen. But a
-//! sealed revocation counts without them, on all versions that know seals. The wait only guards
+//! sealed revocation counts without them. The wait only guards
 //! against mistakes, so the requesting node can judge that alone.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,11 +13,10 @@ use crate::mutation::{self, Mutation};
 use crate::node::peers::Peers;
 use crate::node::replica::Replica;
 use crate::store::{Batch, Stored, Table};
-use weft_model::objects::{Abilities, PendingRemoval};
+use weft_model::objects::PendingRemoval;
 use weft_model::{NodeId, Now};
 
-/// How long a node must look dead. After a split, hosts return one by one. Approvals come first,
-/// because versions without seals understand them too.
+/// How long a node must look dead. After a split, hosts return one by one. Approvals come first.
 const DEAD_FOR: Duration = TURN.saturating_mul(3);
 /// Key of a row without a value, for [`Exemptions::is_used`].
 const ROW: &[u8] = b"exempted";
@@ -60,8 +59,7 @@ impl Exemptions {
         self.dead_since.get(subject).copied()
     }
 
-    /// Returns the members to remove now. There are none if an older member would remain, and keep
-    /// them.
+    /// Returns the members to remove now.
     pub(super) fn update(&mut self, now: Now, replica: &Replica, peers: &Peers) -> Vec<NodeId> {
         let me = replica.id();
         let pending = replica.catalog.pending_removals(&me);
@@ -77,21 +75,11 @@ impl Exemptions {
         exempt.extend(long_dead.map(|(id, _)| id));
         exempt.retain(|id| replica.roster().is_member(id));
 
-        let is_blocked = || without_seals(replica, peers).any(|id| !exempt.contains(&id));
-        if exempt.is_empty() || is_blocked() || mutation::is_on(Mutation::AlwaysWait) {
+        if mutation::is_on(Mutation::AlwaysWait) {
             return Vec::new();
         }
         exempt
     }
-}
-
-/// Members that have announced a version before 0.6.0. A host that never started has announced none.
-pub(in crate::node) fn without_seals(
-    replica: &Replica,
-    peers: &Peers,
-) -> impl Iterator<Item = NodeId> {
-    let lacking = peers.lacking(Abilities::CONTAINMENT, replica).into_iter();
-    lacking.filter(|id| replica.catalog.node(id).is_some())
 }
 
 /// Whether the subject is down, and this node is neither cut off nor on the smaller side of a split.
@@ -101,7 +89,7 @@ fn looks_dead(removal: &PendingRemoval, replica: &Replica, peers: &Peers) -> boo
     let live_peers = peers.alive().len();
 
     !removal.is_for_other
-        && peers.is_down(&removal.subject)
+        && peers.seems_dead(&removal.subject)
         && live_peers > 0
         && (removal.is_forced || live_peers >= down.count())
 }

@@ -7,16 +7,15 @@
 //! or remove it themselves if the requesting member can't. So a mistake on one host removes only
 //! one running node. Dead and stolen nodes don't depend on their help (`exempt.rs`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::exempt::without_seals;
 use super::majority::{live_voters, sees_majority};
 use crate::node::io::CommandError;
 use crate::node::peers::Peers;
 use crate::node::replica::Replica;
 use crate::roster::{Rights, Roster};
-use weft_model::objects::{Abilities, PendingRemoval};
+use weft_model::objects::PendingRemoval;
 use weft_model::waits::{PendingCause, Wait, WaitingRemoval};
 use weft_model::{NodeId, Now};
 
@@ -64,7 +63,7 @@ impl Requested {
         let subject = &self.removal.subject;
         if self.removal.is_for_other
             || roster.has_revoked(&self.by, subject)
-            || !peers.is_down(subject)
+            || !peers.seems_dead(subject)
             || !roster.is_member(subject)
             || !sees_majority(subject, self.removal.is_forced, roster, peers)
         {
@@ -131,7 +130,7 @@ pub(in crate::node) fn is_still_wanted(
 ) -> bool {
     let subject = &removal.subject;
     let is_wanted = !removal.is_for_other
-        || (peers.is_down(subject) && !original_requests(subject, replica).is_empty());
+        || (peers.seems_dead(subject) && !original_requests(subject, replica).is_empty());
     is_wanted && replica.roster().is_member(subject)
 }
 
@@ -231,7 +230,7 @@ pub(in crate::node) fn removal_waits(replica: &Replica, peers: &Peers) -> Vec<Wa
         .collect();
     // A host whose own request waits can help only by `--force`, for a node that is down.
     let can_help = |id: &NodeId, subject: &NodeId| {
-        peers.is_down(subject) || replica.catalog.pending_removals(id).next().is_none()
+        peers.seems_dead(subject) || replica.catalog.pending_removals(id).next().is_none()
     };
 
     requesters
@@ -239,7 +238,7 @@ pub(in crate::node) fn removal_waits(replica: &Replica, peers: &Peers) -> Vec<Wa
         .map(|(subject, by)| WaitingRemoval {
             node: replica.unique_name(&subject),
             by: replica.unique_name(&by),
-            is_down: peers.is_down(&subject),
+            is_down: peers.seems_dead(&subject),
             others: replica.unique_names(
                 live.iter()
                     .filter(|id| ![by, subject].contains(id) && can_help(id, &subject))
@@ -248,22 +247,14 @@ pub(in crate::node) fn removal_waits(replica: &Replica, peers: &Peers) -> Vec<Wa
             silent: silent.clone(),
             is_signed: is_signed(&subject, roster),
             is_stolen: stolen.contains(&subject),
-            cause: pending_cause(&by, &subject, replica, peers),
+            cause: pending_cause(&subject, peers),
         })
         .map(Wait::RemovalPending)
         .collect()
 }
 
-fn pending_cause(by: &NodeId, subject: &NodeId, replica: &Replica, peers: &Peers) -> PendingCause {
-    let mut older: BTreeSet<NodeId> = without_seals(replica, peers).collect();
-    older.remove(subject);
-    if !peers.understands(by, Abilities::EXEMPT_REMOVALS, replica) {
-        older.insert(*by);
-    }
-
-    if !older.is_empty() {
-        PendingCause::OlderHosts(replica.unique_names(&older))
-    } else if !peers.is_down(subject) {
+fn pending_cause(subject: &NodeId, peers: &Peers) -> PendingCause {
+    if !peers.seems_dead(subject) {
         PendingCause::Running
     } else if peers.alive().is_empty() {
         PendingCause::Alone

@@ -6,7 +6,7 @@ use crate::node::rekeying::members_with_old_secret;
 use crate::node::replica::Replica;
 use crate::node::space::Space;
 use crate::roster::Rights;
-use weft_model::objects::{Abilities, AfterTheft};
+use weft_model::objects::AfterTheft;
 use weft_model::{NodeId, command};
 
 pub(in crate::node) fn after_theft(
@@ -29,12 +29,11 @@ pub(in crate::node) fn after_theft(
         .pending_rekeys(&replica.id())
         .contains(subject)
     {
-        let older = replica.sorted_names(&peers.lacking(Abilities::REKEYING, replica));
-        let cause = match older.first() {
+        let never_started = replica.never_started();
+        let cause = match never_started.first() {
             Some(first) => format!(
-                "{} never started or runs a weft before 0.3.0, and may belong to the thief; \
-                 upgrade it, or run: {}",
-                older.join(", "),
+                "{} never started, and may belong to the thief; start weft there, or run: {}",
+                never_started.join(", "),
                 command!("weft node rm {} --stolen", first)
             ),
             None => "this host can't write it; see: weft status".to_owned(),
@@ -46,12 +45,14 @@ pub(in crate::node) fn after_theft(
     let roster = replica.roster();
     let mut invited = roster.invited_by(subject);
     invited.retain(|id| *id != replica.id());
+    let mut too_old: Vec<NodeId> = replica.member_ids().collect();
+    too_old.retain(|id| peers.levels().is_too_old(id));
     let nodes = replica.member_ids().chain([*subject]);
     let mut hosts = nodes.filter_map(|id| replica.host_endpoint(&id));
 
     Ok(AfterTheft {
         invited: replica.sorted_names(&invited),
-        older: replica.sorted_names(&peers.lacking(Abilities::CONTAINMENT, replica)),
+        older: replica.sorted_names(&too_old),
         waiting_for: members_with_old_secret(replica),
         sealed: roster.is_sealed(subject)
             && !roster.has_open_end(subject)

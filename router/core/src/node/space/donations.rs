@@ -6,7 +6,6 @@ use ipnet::Ipv4Net;
 use super::{Space, SpaceRequest};
 use crate::ipam::{Exhausted, NoDonation};
 use crate::node::io::Request;
-use crate::node::peers::Peers;
 use crate::node::replica::Replica;
 use crate::node::requests::{Caller, Requests};
 use weft_model::objects::Grant;
@@ -77,7 +76,6 @@ impl Space {
         now: Now,
         request: &SpaceRequest,
         replica: &Replica,
-        peers: &Peers,
         own_requests: &Requests,
     ) -> Option<Donation> {
         let to = request.caller.node;
@@ -119,7 +117,7 @@ impl Space {
                 Donation::Locked
             }
             Err(NoDonation::Exhausted(Exhausted(net)))
-                if !request.is_overdue(now) && self.should_reuse_for(&to, &net, replica, peers) =>
+                if !request.is_overdue(now) && self.should_reuse_for(&to, &net, replica) =>
             {
                 Donation::Resting(net)
             }
@@ -145,19 +143,11 @@ impl Space {
 
     /// Whether this node should free released addresses for a member. Not for one with a similar
     /// share, which has released ones of its own: they would pass addresses back and forth.
-    fn should_reuse_for(
-        &self,
-        member: &NodeId,
-        net: &Ipv4Net,
-        replica: &Replica,
-        peers: &Peers,
-    ) -> bool {
+    fn should_reuse_for(&self, member: &NodeId, net: &Ipv4Net, replica: &Replica) -> bool {
         let free = self.allocator.free_by_owner(net);
         let free_here = free.get(&replica.id()).copied().unwrap_or(0);
         let free_there = free.get(member).copied().unwrap_or(0);
-        *net != self.plan.vips()
-            && free_here > 2 * free_there
-            && self.can_reuse(net, replica, peers)
+        *net != self.plan.vips() && free_here > 2 * free_there && self.can_reuse(net)
     }
 }
 

@@ -1,6 +1,5 @@
 //! Computes the owners of the address range from roster and catalog.
 
-use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::catalog::Catalog;
@@ -10,7 +9,7 @@ use crate::node::entry::meta::Meta;
 use crate::node::replica::Replica;
 use crate::roster::{Roster, Status};
 use weft_model::NodeId;
-use weft_model::objects::{Abilities, Confirmation, Grant, older};
+use weft_model::objects::{Confirmation, Grant};
 
 /// Limits of the confirmations for one worker, and by one administrator. They are permanent, and
 /// must not fill the administrator's log.
@@ -21,27 +20,15 @@ pub(in crate::node) struct Ownership {
     pub(in crate::node) ring: Ring,
     /// Effects of workers' grants that no administrator has confirmed.
     pub(in crate::node) unconfirmed: Vec<Confirmation>,
-    /// Grants of removed workers of which only the confirmation is left. Older versions need a
-    /// grant to compute the same ring.
-    pub(in crate::node) copies: Vec<Grant>,
     /// Number of addresses that each grant of a worker has changed.
     changed: BTreeMap<(NodeId, Grant), u64>,
 }
 
 impl Ownership {
     pub(in crate::node) fn of(meta: &Meta, catalog: &Catalog) -> Self {
-        Self::by_rules(meta, catalog, are_workers_restricted(&meta.roster, catalog))
-    }
-
-    /// The owners as versions before 0.6.0 compute them.
-    pub(in crate::node) fn on_older_versions(meta: &Meta, catalog: &Catalog) -> Ring {
-        Self::by_rules(meta, catalog, false).ring
-    }
-
-    fn by_rules(meta: &Meta, catalog: &Catalog, is_restricted: bool) -> Self {
         let roster = &meta.roster;
         let grants = catalog.grants();
-        let mut claims = claims(&grants, roster, catalog, is_restricted);
+        let mut claims = claims(&grants, roster, catalog);
         // If a removed node admitted another one too late, the addresses still belong to the giver.
         claims.retain(|claim| !roster.was_never_admitted(&claim.grant.to, &claim.writer));
 
@@ -50,14 +37,7 @@ impl Ownership {
         let recipients = claims.iter().map(|claim| claim.grant.to);
         removed.extend(recipients.filter(|id| roster.status(id) == Status::Unknown));
 
-        let stored = LazyCell::new(|| grants.iter().collect::<BTreeSet<_>>());
-        let is_void = |Claim { writer, grant, .. }: &Claim| {
-            let end = roster.revoked().get(writer);
-            end.is_some_and(|end| catalog.state_of(writer).complete >= end.last_sequence)
-                && !stored.contains(&(*writer, *grant))
-        };
         let mut unconfirmed = Vec::new();
-        let mut copies = Vec::new();
         let mut changed = BTreeMap::new();
         let ring = resolve(
             roster.founder(),
@@ -70,22 +50,14 @@ impl Ownership {
                 }
                 *changed.entry((claim.writer, claim.grant)).or_default() += size(effect.addresses);
 
-                let (start, last) = effect.addresses;
                 if !claim.is_confirmed() {
                     unconfirmed.push(claim.confirmation(effect));
-                } else if is_void(claim) {
-                    copies.push(Grant {
-                        start,
-                        last,
-                        ..claim.grant
-                    });
                 }
             },
         );
         Self {
             ring,
             unconfirmed,
-            copies,
             changed,
         }
     }
@@ -100,24 +72,8 @@ impl Ownership {
     }
 }
 
-/// Whether workers' grants need confirmations. They don't beside an older administrator, so that
-/// all agree on the owners. The version of a worker can't matter, because it may be a lie.
-pub(super) fn are_workers_restricted(roster: &Roster, catalog: &Catalog) -> bool {
-    let mut administrators = roster
-        .members()
-        .filter(|member| roster.is_administrator(&member.id))
-        .filter_map(|member| catalog.node(&member.id));
-    roster.restricts_workers()
-        && older::is_current()
-        && administrators.all(|info| Abilities(info.caps).has(Abilities::CONTAINMENT))
-}
-
-fn claims(
-    grants: &[(NodeId, Grant)],
-    roster: &Roster,
-    catalog: &Catalog,
-    is_restricted: bool,
-) -> Vec<Claim> {
+fn claims(grants: &[(NodeId, Grant)], roster: &Roster, catalog: &Catalog) -> Vec<Claim> {
+    let is_restricted = roster.restricts_workers();
     let is_known = |id: &NodeId| roster.status(id) != Status::Unknown;
 
     let mut claims = Vec::new();

@@ -66,21 +66,3 @@ fn a_host_joins_after_two_thousand_workers() {
     admit(&mut joined, 2, 7, Rights::ALL).unwrap();
     assert_eq!((joined.members().count(), joined.pending()), (207, &[][..]));
 }
-
-#[test]
-fn a_host_signs_no_record_that_older_members_would_refuse() {
-    let (mut roster, founder) = (cluster(2), identity(1));
-    roster.set_older_members(true);
-    while roster.chain_len(&founder.id()) < 4096 {
-        append(&mut roster, &founder, Body::Witness([0; 32]));
-    }
-    assert_eq!(
-        roster.revoke(&founder, id(2), 0).err(),
-        Some(RosterError::Full)
-    );
-    roster.set_older_members(false);
-    assert_eq!(
-        roster.revoke(&founder, id(2), 0).unwrap().change.revoked,
-        [id(2)]
-    );
-}

@@ -22,6 +22,7 @@ use crate::session::transport::Transport;
 use crate::token::{Token, TokenMember};
 use weft_model::claims;
 use weft_model::in_use::{InUse, free_range, losers, named};
+use weft_model::objects::Level;
 use weft_model::underlay::UnderlayAddr;
 use weft_model::wire;
 use weft_model::wire::{DataHeader, DatagramType, FrameKind};
@@ -291,7 +292,7 @@ impl Joiner {
             name: self.config.name.clone(),
             generation: self.config.generation,
             capabilities: Capabilities::new(self.config.cipher),
-            extra: extra::ours(),
+            extra: extra::of_level(Level::OURS),
         };
 
         let terms = Terms {
@@ -393,8 +394,7 @@ impl Joiner {
         Some(())
     }
 
-    /// Checks the cluster's range against the addresses in use. Members of the first release don't
-    /// send the range; there the node joins and gets a warning.
+    /// Checks the cluster's range against the addresses in use.
     fn range_conflict(&self, extra: &[u8]) -> Option<JoinRefusal> {
         let range = extra::range(extra)?;
         let plan = AddressPlan::new(range, &self.token.body().cluster).ok()?;

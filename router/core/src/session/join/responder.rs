@@ -28,7 +28,7 @@ use crate::session::transport::Transport;
 use crate::session::{Frame, cookie};
 use crate::token::{TokenBody, read_body, secret_of};
 use crate::vm::VmGeneration;
-use weft_model::objects::Abilities;
+use weft_model::objects::Level;
 use weft_model::underlay::UnderlayAddr;
 use weft_model::wire;
 use weft_model::wire::{DataHeader, DatagramType, FrameKind, MAX_DATAGRAM};
@@ -59,7 +59,7 @@ pub struct JoinRequest {
     /// Wanted name.
     pub name: NodeName,
     pub generation: Generation,
-    pub abilities: Abilities,
+    pub level: Level,
     /// Its token: signed by `token.issuer`, and not expired. Whether the issuer is a member is not
     /// checked.
     pub token: TokenBody,
@@ -345,7 +345,7 @@ impl JoinResponder {
             noise_key,
             name: payload.name,
             generation: payload.generation,
-            abilities: extra::abilities(&payload.extra),
+            level: extra::level(&payload.extra),
             token,
         };
 

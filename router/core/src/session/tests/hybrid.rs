@@ -6,6 +6,7 @@ use crate::roster::MAX_CHAIN;
 use crate::session::extra;
 use crate::session::half::{HandshakeSide, Parties};
 use crate::session::handshake::{InitPayload, ResponsePayload};
+use weft_model::objects::Level;
 use weft_model::wire::MAX_RELAYED;
 
 /// Length of a key share's datagram.
@@ -13,10 +14,8 @@ const SHARE: usize = 12 + 1088 + 32;
 /// Length of the roster record that admits a node whose name has 63 bytes.
 const ADMISSION: usize = 263;
 
-fn are_post_quantum(net: &Net) -> bool {
-    net.nodes
-        .iter()
-        .all(|node| node.info().is_some_and(|info| info.is_post_quantum))
+fn have_sessions(net: &Net) -> bool {
+    net.nodes.iter().all(|node| node.info().is_some())
 }
 
 #[test]
@@ -26,7 +25,7 @@ fn a_post_quantum_session_takes_one_round_trip() {
     // Each of the three datagrams in sequence takes 8 ms at most.
     net.run(millis(24));
     assert_eq!(net.nodes[1].messages(), [b"hello"]);
-    assert!(are_post_quantum(&net) && net.agree());
+    assert!(have_sessions(&net) && net.agree());
 }
 
 #[test]
@@ -35,7 +34,7 @@ fn each_rekeying_exchanges_new_key_shares() {
     for _ in 0..4 {
         net.packet(0);
         net.run(secs(121));
-        assert!(are_post_quantum(&net) && net.agree());
+        assert!(have_sessions(&net) && net.agree());
     }
     let mut shares: Vec<_> = net
         .log
@@ -49,7 +48,7 @@ fn each_rekeying_exchanges_new_key_shares() {
 }
 
 #[test]
-fn sessions_are_post_quantum_despite_loss_duplicates_and_reordering() {
+fn sessions_have_sessions_despite_loss_duplicates_and_reordering() {
     for seed in 0..20 {
         let mut net = Net::new(2, seed);
         net.loss_percent = 20;
@@ -59,12 +58,12 @@ fn sessions_are_post_quantum_despite_loss_duplicates_and_reordering() {
             net.say(1, 0, "y");
         }
         net.run(secs(20));
-        assert!(are_post_quantum(&net), "{seed}");
+        assert!(have_sessions(&net), "{seed}");
         net.loss_percent = 0;
         net.restart(seed as usize % 2, 2);
         net.say(seed as usize % 2, 1 - seed as usize % 2, "z");
         net.run(secs(20));
-        assert!(are_post_quantum(&net) && net.agree(), "{seed}");
+        assert!(have_sessions(&net) && net.agree(), "{seed}");
     }
 }
 
@@ -78,7 +77,7 @@ fn dropped_key_shares_prevent_a_session_instead_of_weakening_it() {
     assert!(net.nodes.iter().all(|node| node.info().is_none()));
     net.takes = usize::MAX;
     net.run(secs(6));
-    assert!(are_post_quantum(&net) && net.agree());
+    assert!(have_sessions(&net) && net.agree());
 }
 
 #[test]
@@ -97,68 +96,54 @@ fn a_replaced_key_share_is_ignored() {
         net.nodes[1].messages(),
         [b"hello".to_vec(), b"again".to_vec()]
     );
-    assert!(are_post_quantum(&net) && net.agree());
+    assert!(have_sessions(&net) && net.agree());
 }
 
 fn response(node: &Node) -> ResponsePayload {
     ResponsePayload {
-        extra: extra::ours(),
+        extra: extra::of_level(Level::OURS),
         ..node.sessions.response(None)
     }
 }
 
 #[test]
-fn an_earlier_version_gets_a_session_without_ml_kem() {
+fn a_peer_without_ml_kem_gets_no_session() {
     let cluster = ClusterId([1; 16]);
     let secret = Secret::new(SECRET);
     let between = Parties::Members(cluster, &secret);
     let mut net = Net::new(2, 6);
     let mut random = Random::from_seed([6; 32]);
-    let (older, current) = (net.nodes[1].identity.clone(), net.nodes[0].identity.clone());
+    let (peer, current) = (net.nodes[1].identity.clone(), net.nodes[0].identity.clone());
 
     // It responds to an initiation.
     net.say(0, 1, "hello");
     let call = net.log[0].2.clone();
-    let (side, _) = HandshakeSide::accept(&between, &older, &call, &mut random).unwrap();
+    let (side, _) = HandshakeSide::accept(&between, &peer, &call, &mut random).unwrap();
     let payload = wire::encode(&response(&net.nodes[1]));
-    let (answer, done) = side
+    let (answer, _) = side
         .respond(current.id(), 7, &payload, Cipher::Aes256Gcm)
         .unwrap();
     net.deliver(addr(1), addr(0), answer);
-    let info = net.nodes[0].info().unwrap();
-    assert!(!info.is_post_quantum);
-    let mut datagram = Vec::new();
-    info.transport
-        .seal(FrameKind::Packet, b"inner", &mut datagram)
-        .unwrap();
-    assert!(done.transport.open(&mut datagram).is_ok());
+    assert!(net.nodes[0].info().is_none());
 
     // It initiates a handshake itself.
     net.restart(0, 2);
     let payload = InitPayload {
-        node: older.id(),
+        node: peer.id(),
         generation: Generation(1),
         counter: 1,
         instance: 1,
         capabilities: net.nodes[1].sessions.capabilities(),
         chain: Vec::new(),
-        extra: extra::ours(),
+        extra: extra::of_level(Level::OURS),
     };
     let payload = wire::encode(&payload);
     let to = current.noise_public();
-    let (side, call) =
-        HandshakeSide::initiate(&between, &older, &to, 9, &payload, &mut random).unwrap();
+    let (_, call) =
+        HandshakeSide::initiate(&between, &peer, &to, 9, &payload, &mut random).unwrap();
     net.log.clear();
     net.deliver(addr(1), addr(0), call);
-    assert_eq!(net.log.len(), 1, "only the response");
-    let done = side.finish(current.id(), &net.log[0].2, Cipher::Aes256Gcm);
-    let mut datagram = Vec::new();
-    let transport = done.unwrap().transport;
-    transport
-        .seal(FrameKind::Packet, b"inner", &mut datagram)
-        .unwrap();
-    net.deliver(addr(1), addr(0), datagram);
-    assert!(!net.nodes[0].info().unwrap().is_post_quantum);
+    assert!(net.log.is_empty());
 }
 
 #[test]
@@ -174,7 +159,7 @@ fn a_relayed_initiation_has_room_for_the_longest_chain() {
         instance: u64::MAX,
         capabilities: net.nodes[0].sessions.capabilities(),
         chain: vec![0; MAX_CHAIN * (2 + ADMISSION)],
-        extra: [extra::ours(), offer.field].concat(),
+        extra: [extra::of_level(Level::OURS), offer.field].concat(),
     };
     let context = &net.nodes[0].sessions.context;
     let initiation = context.initiate(&peer, 1, MAX_RELAYED, &mut payload, None, &mut random);

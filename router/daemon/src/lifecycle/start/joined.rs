@@ -23,6 +23,7 @@ use weft_kernel::Host;
 use weft_life::Attachments;
 use weft_model::NodeName;
 use weft_model::control::Warning;
+use weft_model::objects::Level;
 use weft_model::underlay::UnderlayAddr;
 use weft_model::view::View;
 use weft_model::waits::{Limit, Usage};
@@ -170,6 +171,7 @@ impl Connected {
 
     fn node_config(&self, config: &UpConfig, host: &Host) -> NodeConfig {
         NodeConfig {
+            level: Level::OURS,
             name: node_name(config),
             named: match (&config.options.name, machine_name(&kernel_hostname())) {
                 (Some(_), _) => Named::ByPerson,

@@ -290,9 +290,7 @@ impl Watched {
 
 #[cfg(test)]
 mod tests {
-    use weft_model::objects::{
-        Abilities, Check, HEALTH_LABEL, ServicePort, ServiceSpec, WhenUnready,
-    };
+    use weft_model::objects::{Check, HEALTH_LABEL, ServicePort, ServiceSpec, WhenUnready};
     use weft_model::{AddressPlan, ClusterId, Label, NodeId, Proto};
 
     use super::*;
@@ -372,7 +370,6 @@ mod tests {
     #[test]
     fn new_leader_triggers_checks_of_the_others() {
         let (now, mut view) = (Instant::now(), view(None));
-        view.abilities.insert(NodeId([2; 32]), Abilities::OURS);
         let mut service = (*view.services[0]).clone();
         service.spec.when_unready = Some(WhenUnready::Refuse);
         view.services = vec![service.into()];

@@ -33,7 +33,7 @@ pub(super) fn watches(
         return watches;
     }
 
-    let serves = |e: &Endpoint| !view.is_draining(e) && *view.listeners(e) == Listeners::Open;
+    let serves = |e: &Endpoint| !view.is_draining(e) && e.health().listeners == Listeners::Open;
     for service in view.balanced().filter(|s| s.has_port_of(Proto::Tcp)) {
         let backends = view.selected(service);
         if backends.len() < 2 {

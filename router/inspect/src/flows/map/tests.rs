@@ -446,7 +446,7 @@ fn arrow_has_its_rule_or_the_command_for_one() {
             .collect::<Vec<_>>();
         (arrow.state, texts.join("; "))
     };
-    let allow = "weft policy allow app0 app1:8080".to_owned();
+    let allow = "weft policy allow shop/app0 shop/app1:8080".to_owned();
     let rules = [rule("app0", "app1:8080")];
     let failed = Figures {
         failed: 1,
@@ -599,7 +599,7 @@ fn programs_of_hosts_need_the_same_rules_when_watched_and_enforced() {
             (other, "@host/h1:5432"),
             (host_address(0), "192.168.0.1:5432"),
         ] {
-            let needed = rule("app0", servers);
+            let needed = rule("shop/app0", servers);
             view.rules = vec![rule("app0", "@host/h1:22"), rule("app0", "@host/h2:5432")];
             assert_eq!(arrow(&view, own).state, ArrowState::Allowed);
             let found = arrow(&view, to);
@@ -706,7 +706,7 @@ fn commands_are_quoted_for_the_shell() {
     let arrow = &map.arrows[0];
     assert_eq!(
         arrow.allow,
-        ["weft policy allow app0 '[2001:db8::7]:443'".to_owned()].into()
+        ["weft policy allow shop/app0 '[2001:db8::7]:443'".to_owned()].into()
     );
     assert_eq!(
         arrow.why.as_deref(),

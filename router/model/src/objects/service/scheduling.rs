@@ -82,11 +82,6 @@ impl Scheduling {
         *self == Self::default()
     }
 
-    /// Whether hosts without schedulers balance differently.
-    pub fn needs_support(&self) -> bool {
-        self.scheduler.unwrap_or_default() != Scheduler::Hash || self.slow_start_secs > Some(0)
-    }
-
     /// Takes the open settings from `other`.
     pub fn or(self, other: Self) -> Self {
         Self {

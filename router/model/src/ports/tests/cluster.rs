@@ -5,12 +5,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use crate::objects::{
-    Abilities, ClosedPorts, ContainerPorts, Endpoint, EndpointKind, Labels, Liveness, Member,
-    PORTS_LABEL, PROJECT_LABEL, PUBLISH_LABEL, SERVICE_LABEL, ServiceSpec, declared_selector,
+    ClosedPorts, ContainerPorts, Endpoint, EndpointKind, Labels, Liveness, Member, PORTS_LABEL,
+    PROJECT_LABEL, PUBLISH_LABEL, SERVICE_LABEL, ServiceSpec, declared_selector,
 };
-use crate::ports::{
-    HostFacts, PortTable, Precedence, Rejection, Starts, admit, assign, claims, newcomer,
-};
+use crate::ports::{HostFacts, PortTable, Rejection, Starts, admit, assign, claims, newcomer};
 use crate::view::View;
 use crate::{AddressPlan, ClusterId, EndpointId, Generation, Label, NodeId, PeerNumber, Proto};
 
@@ -99,7 +97,6 @@ impl Cluster {
                 host_addrs: vec![address(host)],
                 mtu: None,
             });
-            view.abilities.insert(node(host), Abilities::OURS);
             view.endpoints.push(Endpoint {
                 kind: EndpointKind::Host,
                 ..Endpoint::new(EndpointId([host; 8]), node(host), [10, 32, host, 1].into())
@@ -113,12 +110,6 @@ impl Cluster {
             running: BTreeMap::new(),
             clock: 3,
         }
-    }
-
-    pub(super) fn with_old_member() -> Self {
-        let mut cluster = Self::new();
-        cluster.view.abilities.insert(node(3), Abilities::PROJECTS);
-        cluster
     }
 
     pub(super) fn admit(&self, app: &App) -> Result<(), Rejection> {
@@ -182,10 +173,9 @@ impl Cluster {
         self.settle();
     }
 
-    /// Writes the reservations. In the released order, one of them can end another.
+    /// Writes the reservations.
     pub(super) fn settle(&mut self) {
-        let is_current = Precedence::of(&self.view) == Precedence::Current;
-        for _ in 0..if is_current { 2 } else { 5 } {
+        for _ in 0..2 {
             self.view.derive_ports();
             let table = assign(&claims(&self.view), &self.facts());
             self.starts.settle(&self.view, &table);

@@ -1,6 +1,5 @@
 //! Properties of the table after each step of generated stories.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use proptest::collection::vec;
@@ -12,9 +11,8 @@ use super::cluster::{
 };
 use super::{nginx_at, port};
 use crate::Proto;
-use crate::objects::{Published, Span, seniority};
-use crate::ports::{Claim, Refusal, assign, claims, predicted, published_at, released};
-use crate::view::View;
+use crate::objects::{Published, Span};
+use crate::ports::{Refusal, assign, claims, predicted};
 
 const APPS: usize = 6;
 /// Average length of a story.
@@ -271,56 +269,10 @@ fn tell(apps: &[App], steps: &[Step]) {
     }
 }
 
-/// The ports of the first host as 0.5.0 assigns them: the first claim in its order wins.
-fn assigned_by_0_5(view: &View) -> BTreeMap<Published, Claim<'_>> {
-    let mut ordered = claims(view);
-    ordered.sort_by_key(|Claim { by, .. }| {
-        let since = by.containers().iter().map(|e| seniority(e)).min();
-        by.service
-            .is_of_containers()
-            .then(|| (!by.runs_on(view.me), since))
-    });
-
-    let mut assigned: BTreeMap<Published, Claim<'_>> = BTreeMap::new();
-    for claim in ordered {
-        let Claim { place, by, .. } = &claim;
-        let mut ranges = assigned
-            .keys()
-            .filter(|at| at.is_range() && at.addr == place.addr);
-        let mut reserved = view
-            .reservations_of(view.me)
-            .filter(|r| r.overlaps(&released::unit(&claim)));
-        let is_exempt = by.service.is_created() || by.runs_on(view.me);
-        if ranges.all(|range| range.span().meets(&place.span()).is_none())
-            && (is_exempt || reserved.all(|r| r.holder.is(&by.application())))
-        {
-            assigned.entry(*place).or_insert(claim);
-        }
-    }
-    assigned
-}
-
 proptest! {
     #[test]
     fn promises_hold_in_generated_stories(apps in apps(), steps in steps()) {
         tell(&apps, &steps);
-    }
-
-    #[test]
-    fn beside_an_old_member_a_host_serves_what_that_expects(apps in apps(), steps in steps()) {
-        let mut cluster = Cluster::with_old_member();
-        for step in &steps {
-            apply(&mut cluster, &apps, step);
-            each_port_is_served_or_has_a_reason(&cluster);
-
-            let old = assigned_by_0_5(&cluster.view);
-            let table = predicted(&cluster.view, node(HERE));
-            for (at, port) in probes() {
-                let expected = published_at(&old, at, Proto::Tcp, port).map(|c| c.by.service);
-                let expected = expected.filter(|s| s.is_routed()).map_or("", |s| s.spec.name.as_str());
-                prop_assert_eq!(server_in(&table, at, port), expected, "{}:{}", at, port);
-            }
-        }
     }
 }
 

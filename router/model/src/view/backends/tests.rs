@@ -26,7 +26,6 @@ fn view(given: [&str; 2]) -> View {
     for (number, (node, given)) in (1u8..).zip(NODES.into_iter().zip(given)) {
         let name = Label::parse("node").unwrap();
         view.members.push(Member::new(node, name));
-        view.abilities.insert(node, Abilities::OURS);
         let ip = [10, 32, 0, number].into();
         let mut endpoint = Endpoint::new(EndpointId([number; 8]), node, ip);
         endpoint.names = vec![Label::parse("web").unwrap()];
@@ -82,13 +81,6 @@ fn if_no_backend_is_ready_all_are_used() {
 }
 
 #[test]
-fn on_a_host_without_checks_all_backends_are_ready() {
-    let mut mixed = view(["", ""]);
-    mixed.abilities.insert(NODES[1], Abilities::LONGER_VALUES);
-    assert_eq!(used(&mixed, &service(Some(Check::Tcp))), [2]);
-}
-
-#[test]
 fn a_draining_backend_is_used_only_while_no_other_is_healthy() {
     let checked = service(Some(Check::Tcp));
     let leader = view(["*=draining@1;web=ready@1", "web=failing@1"]);
@@ -122,7 +114,7 @@ fn at_port(view: &View, service: &Service, port: BackendPort, refusing: &[u8]) -
 
 #[test]
 fn a_closed_port_concerns_only_that_port_of_a_host_that_reports() {
-    let mut view = view(["closed=80", ""]);
+    let view = view(["closed=80", ""]);
     let web = service(None);
     let chosen = |view: &View, port| at_port(view, &web, port, &[]).0;
     assert_eq!(chosen(&view, BackendPort::Tcp(80)), [2]);
@@ -135,9 +127,6 @@ fn a_closed_port_concerns_only_that_port_of_a_host_that_reports() {
     }
     let state = view.health_of(&web, &view.endpoints[0]).result;
     assert_eq!(state.why.as_deref(), Some("nothing listens on port 80"));
-
-    view.abilities.insert(NODES[0], Abilities::HEALTH);
-    assert_eq!(chosen(&view, BackendPort::Tcp(80)), [1, 2]);
 }
 
 #[test]
