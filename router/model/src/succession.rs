@@ -12,7 +12,7 @@ pub fn obstacle(version: &str, held_back_by: &[Label]) -> Option<String> {
     if level < previous {
         return Some(format!(
             "weft {} does not work together with {version}. First upgrade all hosts to {previous}. \
-             Or accept an outage until the last host is done, and for each one {UPGRADE_STOPPED}",
+             Or accept an outage until the last host is done: for each one, {UPGRADE_STOPPED}",
             Level::OURS
         ));
     }

@@ -106,7 +106,7 @@ fn text(hosts: &[HostStatus]) -> String {
             HostState::NoAnswer => "no answer",
             HostState::Error => "error",
             HostState::Warning => "warning",
-            HostState::TooOld => "too old",
+            HostState::TooOld => "too-old",
             HostState::Ok => "ok",
         };
         let count = host.warnings.len().saturating_add(host.omitted);

@@ -15,9 +15,8 @@ pub(crate) fn state(text: &str) -> String {
     let colour = match text.split([' ', ',']).next().unwrap_or_default() {
         "alive" | "ready" | "running" | "healthy" | "connected" | "ok" => AnsiColor::Green,
         "silent" | "starting" | "draining" | "warning" | "too" | "not" => AnsiColor::Yellow,
-        "down" | "lost" | "failing" | "failed" | "unhealthy" | "revoked" | "error" | "no" => {
-            AnsiColor::Red
-        }
+        "down" | "too-old" | "lost" | "failing" | "failed" | "unhealthy" | "revoked" | "error"
+        | "no" => AnsiColor::Red,
         _ => return text.to_owned(),
     };
     if !has_colours() {

@@ -50,8 +50,9 @@ impl fmt::Display for Level {
 }
 
 /// What makes a host that is too old a member again. Its own program can't explain that.
+/// `weft down` would drop the host's flags, and remove an ephemeral host.
 pub const UPGRADE_STOPPED: &str =
-    "run there: weft down; then install the new version, and run: weft up";
+    "stop weft there (systemctl stop weft), install the new version, and start it";
 
 /// Request to start this release's level although some members that are down lack it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
