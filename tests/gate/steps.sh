@@ -185,7 +185,7 @@ step_apps() {
 step_stacks() {
     local resolved
     engines_of trixie && packaging/need "${server_packages[@]}" keepalived:keepalived openssl:openssl strip:binutils || return
-    packaging/need "${compiler_packages[@]}" && tests/released || return
+    packaging/need "${compiler_packages[@]}" && tests/released 0.7.0 || return
     from_conda stacks traefik=3 nomad kubernetes-{server,node,client}=1.34 etcd coredns cni-plugins || return
     # It is unpacked on a server of the lab. Installing it would change this machine's resolver.
     resolved=systemd-resolved=$(dpkg-query --show --showformat='${Version}' systemd)
@@ -258,7 +258,7 @@ step_profiles() {
 
 # Runs a cluster of three dozen daemons. They need the whole machine, even with an optimized build.
 step_large() {
-    needs_root && packaging/need "${compiler_packages[@]}" "${host_packages[@]}" && tests/released 0.2.0 || return
+    needs_root && packaging/need "${compiler_packages[@]}" "${host_packages[@]}" || return
     shipped_scenarios large::sessions
 }
 
@@ -284,8 +284,8 @@ step_booted() {
     local package old module code=0
     needs_root && packaging/need "${compiler_packages[@]}" "${host_packages[@]}" || return
     packaging/need qemu-system-x86_64:qemu-system-x86 mmdebstrap:mmdebstrap ssh:openssh-client mkfs.ext4:e2fsprogs || return
-    tests/released 0.6.0 && package=$(packaging/deb) || return
-    old=$(CARGO_TARGET_DIR=$work DPKG_DEB_COMPRESSOR_LEVEL=1 packaging/deb --built "$target/released/0.6.0") || return
+    tests/released 0.7.0 && package=$(packaging/deb) || return
+    old=$(CARGO_TARGET_DIR=$work DPKG_DEB_COMPRESSOR_LEVEL=1 packaging/deb --built "$target/released/0.7.0") || return
     for module in ${WEFT_BOOTED:-apparmor selinux}; do
         echo "round: WEFT_BOOTED=$module"
         tests/booted/run "$module" "$package" "$old" || code=1

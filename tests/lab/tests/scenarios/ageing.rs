@@ -30,27 +30,23 @@ fn removed_rules_free_their_room() {
 }
 
 #[test]
-fn a_nearly_full_log_is_reported() {
-    let lab = Lab::new("nearly-full");
+fn rules_exceed_64_kib_if_all_hosts_have_this_version() {
+    let lab = Lab::new("many-rules");
     let host = lab.host("h1", &lab.subnet("a"));
     host.up(&["--metrics", "127.0.0.1:9783"]);
-    let apply = |count: usize| {
-        let file = String::from_iter((0..count).map(|nth| format!("allow app-{nth} db:5432\n")));
-        host.weft_with(&["policy", "apply", "-"], file.as_bytes())
-    };
-    apply(300).ok();
-    assert_eq!(
-        warning(&host, "limit-near").unwrap()["fields"]["limit"],
-        "policy-bytes"
-    );
+    let file = String::from_iter((0..600).map(|nth| format!("allow app-{nth} db:5432\n")));
+    host.weft_with(&["policy", "apply", "-"], file.as_bytes())
+        .ok();
+
+    assert_eq!(host.weft(&["policy", "export"]).ok().lines().count(), 600);
+    assert_eq!(warning(&host, "limit-near"), None);
     let metrics = host
         .run(&["curl", "-sS", "http://127.0.0.1:9783/metrics"])
         .ok();
     assert!(
-        metrics.contains("weft_limit_max{limit=\"policy-bytes\"} 65536"),
+        metrics.contains("weft_limit_max{limit=\"policy-bytes\"} 4194304"),
         "{metrics}"
     );
-    assert!(apply(600).fails_with(1).contains("64 KiB"));
 }
 
 #[test]

@@ -2,11 +2,11 @@
 
 use std::ops::Range;
 
-use weft_lab::{Host, Lab, Release, hold, wait_for_answers};
+use weft_lab::{Host, Lab, hold, wait_for_answers};
 
 /// Clusters of up to 32 hosts have sessions between all of them.
 const HOSTS: usize = 36;
-/// Most hosts that one keeps sessions with, besides those of earlier versions.
+/// Most hosts that one keeps sessions with.
 const NEIGHBOURS: usize = 10;
 /// These hosts use VXLAN with each other. They are so many that some are not neighbours.
 const TRUSTING: Range<usize> = 2..6;
@@ -25,8 +25,7 @@ fn sessions_begin_with_the_first_packet_or_command() {
     let hosts: Vec<Host> = (0..HOSTS)
         .map(|n| lab.host(&format!("h{n}"), &wire))
         .collect();
-    let (old, last) = (&hosts[1], &hosts[HOSTS - 1]);
-    old.install(Release::Second);
+    let last = &hosts[HOSTS - 1];
     hosts[0].up(&[]);
     for (number, host) in hosts.iter().enumerate().skip(1) {
         let flags: &[&str] = match TRUSTING.contains(&number) {
@@ -48,11 +47,11 @@ fn sessions_begin_with_the_first_packet_or_command() {
 
     let named = |name: &str| hosts.iter().find(|host| host.name() == name).unwrap();
     lab.wait("sessions that only the joins needed have ended", 60, || {
-        idle_peers(last).len() >= HOSTS - 2 - NEIGHBOURS
+        idle_peers(last).len() >= HOSTS - 1 - NEIGHBOURS
     });
     // weft can't see VXLAN traffic, so these sessions must stay.
     lab.wait("other sessions of such a host have ended", 60, || {
-        idle_peers(&trusting[0]).len() >= HOSTS - 2 - NEIGHBOURS - TRUSTING.len()
+        idle_peers(&trusting[0]).len() >= HOSTS - 1 - NEIGHBOURS - TRUSTING.len()
     });
     assert!(use_vxlan(), "{:?}", trusting[0].peers());
     wait_for_answers(&lab, &connection);
@@ -65,10 +64,8 @@ fn sessions_begin_with_the_first_packet_or_command() {
     );
 
     let client = last.serve("client", &[]);
-    let [server, of_old] = [named(&idle[0]), old].map(|host| host.serve(host.name(), &[]));
-    for server in [&server, &of_old] {
-        lab.wait("it answers", 30, || client.fetches(server, 1_000_000));
-    }
+    let server = named(&idle[0]).serve("server", &[]);
+    lab.wait("it answers", 30, || client.fetches(&server, 1_000_000));
     assert_eq!(last.peer(&idle[0])["carrier"], "udp");
     let _explained = named(&idle[1]).serve("explained", &[]);
     lab.wait("the name is known", 20, || {
@@ -79,13 +76,11 @@ fn sessions_begin_with_the_first_packet_or_command() {
     assert!(why.contains(&reached), "{why}");
 
     let states = crate::cluster_status::states(last);
-    let rows = states.as_array().unwrap();
-    let too_old = serde_json::json!([old.name(), "too-old"]);
-    assert!(rows.len() == HOSTS && rows.contains(&too_old), "{states}");
+    assert_eq!(states.as_array().unwrap().len(), HOSTS, "{states}");
 
     let dead = named(&idle[2]);
     dead.kill9();
-    for host in [old, last] {
+    for host in [named(&idle[0]), last] {
         lab.wait("it is down", 30, || host.alive() == HOSTS - 1);
     }
     dead.up(&[]);

@@ -198,7 +198,7 @@ fn a_rule_that_can_never_match_is_refused_with_the_form_that_would() {
             .contains("warning: the rule \"web db.default\" never matches")
     );
     // More rules than a host can store.
-    let large: String = (1..=500)
+    let large: String = (1..=10_001)
         .map(|port| format!("allow web db:{port}\n"))
         .collect();
     apply(&large).fails_with(1);

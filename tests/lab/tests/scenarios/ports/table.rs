@@ -189,8 +189,16 @@ fn list_shows_all_hosts_and_an_excluded_port_is_no_warning() {
     home.weft(&words(create)).ok();
     let _db = home.serve_with("db", &words("-p 5432:80 -p 127.0.0.1:9000:80"));
     for host in &hosts {
-        lists(&lab, host, "443/tcp web home, vps (public) 192.0.2.0/24");
-        lists(&lab, host, "5432/tcp db home all not on vps: allow-ports");
+        lists(
+            &lab,
+            host,
+            "443/tcp web home (NAT), vps (public) 192.0.2.0/24",
+        );
+        lists(
+            &lab,
+            host,
+            "5432/tcp db home (NAT) all not on vps: allow-ports",
+        );
         lists(&lab, host, "9000/tcp db home 127.0.0.1");
         host.weft(&["doctor"]).ok();
     }

@@ -1,49 +1,13 @@
-//! `weft upgrade` between releases that have different warnings.
+//! `weft upgrade` from 0.7.0, its rollback, and `--back`.
 
-use weft_lab::{Host, Lab, Release, Server};
+use weft_lab::{Host, Lab, Server};
 
+use super::PREVIOUS;
 use crate::labels::words;
 use crate::servers::Laptop;
 
 #[test]
-fn warning_that_0_5_0_lacks_does_not_undo_the_upgrade() {
-    let lab = Lab::new("older-warning");
-    let subnet = lab.subnet("a");
-    let laptop = Laptop::boot(&lab.host("laptop", &subnet));
-    let server = Server::with_docker(&lab.host("h1", &subnet));
-    laptop.may_enter(&server, "root");
-    server.write("/etc/docker/daemon.json", r#"{"ip": "127.0.0.1"}"#);
-    server.sh("systemctl restart docker").ok();
-    server.has_image("web", "web", 80);
-
-    let on = server.host().v4();
-    let older = Release::Fifth.binary("weft");
-    laptop
-        .0
-        .sh(&format!("{older} up --on {on} --esp never"))
-        .ok();
-    lab.wait("Docker has the network", 30, || {
-        server.sh("docker network inspect weft").is_ok()
-    });
-    server
-        .sh("docker run -d --name web --network weft -p 8080:80 web")
-        .ok();
-
-    laptop.weft(&words(&format!("upgrade --on {on}"))).ok();
-    lab.wait("the new daemon warns", 30, || {
-        server
-            .status()
-            .to_string()
-            .contains("default-address-ignored")
-    });
-    laptop
-        .weft(&words(&format!("upgrade --on {on} --back")))
-        .ok();
-    assert_eq!(server.status()["version"], "0.5.0");
-}
-
-#[test]
-fn listeners_that_systemd_keeps_leave_their_ports_to_0_6_0() {
+fn listeners_that_systemd_keeps_survive_an_upgrade_and_going_back() {
     let lab = Lab::new("older-listeners");
     let subnet = lab.subnet("a");
     let laptop = Laptop::boot(&lab.host("laptop", &subnet));
@@ -51,7 +15,7 @@ fn listeners_that_systemd_keeps_leave_their_ports_to_0_6_0() {
     laptop.may_enter(&server, "root");
     server.has_image("web", "web", 80);
     let on = server.host().v4();
-    let older = Release::Sixth.binary("weft");
+    let older = PREVIOUS.binary("weft");
     laptop
         .0
         .sh(&format!("{older} up --on {on} --esp never"))
@@ -85,33 +49,32 @@ fn listeners_that_systemd_keeps_leave_their_ports_to_0_6_0() {
 fn failed_change_of_version_leaves_the_working_program_and_its_unit() {
     let lab = Lab::new("older-refuses");
     let server = Server::boot(&lab.host("h1", &lab.subnet("a")));
-    server
-        .run(&[&Release::Sixth.binary("weft"), "install"])
-        .ok();
+    server.run(&[&PREVIOUS.binary("weft"), "install"]).ok();
     server.sh("weft up --esp never").ok();
     let upgrade = |flags: &str| server.sh(&format!("{} upgrade {flags}", Host::binary("weft")));
     let installed = || server.sh("weft --version && systemctl cat weft").ok();
 
     let older = installed();
-    server.write("/etc/weft/weft.toml", "metrics = '192.0.2.77:9100'\n");
+    let foreign_address = "metrics = '192.0.2.77:9100'\n";
+    server.write("/etc/weft/weft.toml", foreign_address);
     assert!(upgrade("").fails_with(1).contains("metrics-refused"));
     assert_eq!(installed(), older);
 
     server.sh("rm /etc/weft/weft.toml; weft restart").ok();
     upgrade("").ok();
     let newer = installed();
-    server.sh("weft config set detours false").ok();
-    assert!(upgrade("--back").fails_with(1).contains("detours"));
+    server.write("/etc/weft/weft.toml", foreign_address);
+    assert!(upgrade("--back").fails_with(1).contains("metrics-refused"));
     assert_eq!(installed(), newer);
     server.sh("systemctl restart weft && weft status").ok();
 
     server
-        .sh("weft config unset detours && systemctl stop weft")
+        .sh("rm /etc/weft/weft.toml && systemctl stop weft")
         .ok();
     let error = upgrade("--back").fails_with(1);
     let (_, advice) = error.split_once("on that host: ").unwrap();
     server.sh(advice).ok();
-    assert_eq!(server.status()["version"], "0.6.0");
+    assert_eq!(server.status()["version"], "0.7.0");
 
     upgrade("").ok();
     upgrade("--back").ok();

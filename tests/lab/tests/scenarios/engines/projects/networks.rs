@@ -236,14 +236,8 @@ fn hundred_projects_of_two_networks_fit() {
       web: { image: server, command: web, networks: [default, back] }
       db: { image: server, command: db, networks: [back] }
 networks: { default: {}, back: { internal: true } }";
-    // The range has room for all. One host has room for the records of about 80 (`policy-bytes`).
     for nth in 0..99 {
-        let host = if nth < 70 {
-            &engines.scene.h1
-        } else {
-            &engines.scene.h2
-        };
-        Project::new(host, &format!("project{nth}"), file)
+        Project::new(&engines.scene.h1, &format!("project{nth}"), file)
             .run("weft compose create")
             .ok();
     }

@@ -430,14 +430,14 @@ fn manifest_of_0_4_0_works_and_is_upgraded() {
 }
 
 #[test]
-fn image_of_0_4_0_hands_over_to_the_present_one() {
+fn image_of_0_7_0_hands_over_to_the_present_one() {
     let mut cluster = Cluster::with_services("kubernetes-upgrade", "10.96");
     cluster.add_node(&[]);
     cluster.add_node(&[]);
     let programs = cluster.lab.dir().join("released");
     std::fs::create_dir(&programs).unwrap();
     for name in ["weft", "weft-cni"] {
-        std::fs::copy(Release::Fourth.binary(name), programs.join(name)).unwrap();
+        std::fs::copy(Release::Seventh.binary(name), programs.join(name)).unwrap();
     }
     let image = std::fs::read(made("image", &programs, "released-image", &[])).unwrap();
     for node in &cluster.nodes {
@@ -445,9 +445,10 @@ fn image_of_0_4_0_hands_over_to_the_present_one() {
         node.run_with(&import, &image).ok();
     }
 
-    cluster.apply(include_str!("weft-0.4.0.yaml"));
+    let present = format!("weft:{}", env!("CARGO_PKG_VERSION"));
+    cluster.apply(&example("kubernetes/weft.yaml").replace(&present, "weft:0.7.0"));
     cluster.wait_for_rollout();
-    assert_eq!(cluster.nodes[0].status()["version"], "0.4.0");
+    assert_eq!(cluster.nodes[0].status()["version"], "0.7.0");
     start_pod(&cluster, "pod0", "n0");
     start_pod(&cluster, "pod1", "n1");
     let spec = json!({"clusterIP": "10.96.0.21", "ports": [{"port": 80}]});

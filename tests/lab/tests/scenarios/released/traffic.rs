@@ -1,32 +1,10 @@
-//! Detours beside 0.6.0, and their cost at rest.
+//! The traffic of an idle cluster, compared with that of 0.7.0.
 
 use std::time::Duration;
 
-use weft_lab::{Host, Lab, Release};
+use weft_lab::{Host, Lab};
 
-use crate::detours::Triangle;
-
-#[test]
-fn a_detour_needs_nothing_from_older_hosts() {
-    let scene = Triangle::new("older-detour", [""; 3], |_, hosts| {
-        hosts[1..]
-            .iter()
-            .for_each(|host| host.install(Release::Sixth));
-    });
-    let [h1, h2, _] = &scene.hosts;
-    scene.lose(15);
-    scene.lab.wait("h1 takes a detour", 120, || {
-        h1.peer("h2")["detour"].is_string()
-    });
-    scene.assert_no_loss();
-    assert!(h2.weft(&["path"]).ok().contains("h1 reaches h2 through h3"));
-
-    scene.lose(0);
-    h1.up(&["--no-detours"]);
-    h1.install(Release::Sixth);
-    h1.weft(&["restart"]).ok();
-    scene.assert_no_loss();
-}
+use super::PREVIOUS;
 
 fn sent_bytes(host: &Host) -> f64 {
     let links = host
@@ -36,13 +14,13 @@ fn sent_bytes(host: &Host) -> f64 {
 }
 
 #[test]
-fn traffic_at_rest_is_within_a_tenth_of_0_6_0() {
+fn traffic_at_rest_is_within_a_tenth_of_0_7_0() {
     let lab = Lab::new("older-rest");
     let clusters = ["old", "new"].map(|name| {
         let subnet = lab.subnet(name);
         let hosts = [1, 2, 3].map(|n| lab.host(&format!("{name}{n}"), &subnet));
         if name == "old" {
-            hosts.iter().for_each(|host| host.install(Release::Sixth));
+            hosts.iter().for_each(|host| host.install(PREVIOUS));
         }
         hosts[0].up(&[]);
         for host in &hosts[1..] {
@@ -64,6 +42,6 @@ fn traffic_at_rest_is_within_a_tenth_of_0_6_0() {
         (after[1] - before[1]) / (after[0] - before[0])
     });
     ratios.sort_by(f64::total_cmp);
-    println!("traffic at rest, relative to 0.6.0: {ratios:.3?}");
+    println!("traffic at rest, relative to 0.7.0: {ratios:.3?}");
     assert!(ratios[2] <= 1.1, "{ratios:?}");
 }
