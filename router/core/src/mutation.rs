@@ -84,6 +84,8 @@ pub enum Mutation {
     AlwaysWait,
     /// A restored node signs roster records before it has reached a peer, as before 0.7.0.
     TrustBackup,
+    /// After a start, no address counts as locked until the first round of maintenance.
+    LateLocks,
 }
 
 impl Mutation {

@@ -4,7 +4,7 @@ use weft_sim::clusters;
 use weft_sim::faults::Kind;
 
 /// Each of these seeds once found a bug, which is fixed.
-const MENDED: [(u64, usize); 118] = [
+const MENDED: [(u64, usize); 121] = [
     (40, 3),
     (275, 6),
     (365, 8),
@@ -123,6 +123,9 @@ const MENDED: [(u64, usize); 118] = [
     (32_286_735_940_275, 6),
     (32_286_735_939_976, 3),
     (190_669_459_421_760, 3),
+    (224_436_550_620_793, 4),
+    (44_230_339_763_791, 10),
+    (215_232_291_928_548, 7),
 ];
 
 /// The same for worlds in which roster chains were forked and the forking member was removed.
@@ -224,21 +227,6 @@ fn every_eighth_seed_that_broke_a_promise_once_breaks_none() {
 #[ignore = "for the long search: since the core has changed, most of them are seeds like any other"]
 fn seeds_that_broke_a_promise_once_break_none() {
     all(MENDED);
-}
-
-#[test]
-fn a_host_that_has_just_started_gives_no_locked_address_away() {
-    all([(224_436_550_620_793, 4)]);
-}
-
-#[test]
-fn a_remover_may_pass_on_addresses_that_its_own_voters_still_list() {
-    all([(44_230_339_763_791, 10)]);
-}
-
-#[test]
-fn a_restored_host_may_repeat_its_vote_after_the_takeover() {
-    all([(215_232_291_928_548, 7)]);
 }
 
 #[test]

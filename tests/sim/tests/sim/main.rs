@@ -13,6 +13,7 @@ mod clocks;
 mod clusters;
 mod detours;
 mod health;
+mod heirs;
 mod large;
 mod levels;
 mod liars;

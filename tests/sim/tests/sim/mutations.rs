@@ -59,6 +59,7 @@ fn world(mutation: Mutation) -> (Vec<Kind>, usize) {
         | Mutation::TrustBackup => {
             unreachable!("liars.rs and lockout.rs use these")
         }
+        Mutation::LateLocks => unreachable!("heirs.rs uses it"),
     }
 }
 

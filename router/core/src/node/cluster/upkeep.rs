@@ -2,6 +2,7 @@
 
 use super::Cluster;
 use crate::catalog::Settled;
+use crate::mutation::{self, Mutation};
 use crate::node::cleanup::{
     delete_removed, may_delete_removed, note_cut_off, settled_records, spare_lost_records,
     unanimous_revision,
@@ -77,7 +78,9 @@ impl Cluster {
         self.writing.store(closed, out);
 
         // A request for addresses may arrive before the first round of maintenance.
-        self.space.update_locks(&self.replica, &self.peers);
+        if !mutation::is_on(Mutation::LateLocks) {
+            self.space.update_locks(&self.replica, &self.peers);
+        }
         // Record this node's voters as soon as it may write.
         self.space.wake(now);
         self.write_node_info(now, out);
