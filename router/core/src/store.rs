@@ -117,8 +117,12 @@ pub(crate) fn format_batch(level: Level) -> Batch {
     let format = [0, level.0 - LEVEL_OF_FORMAT_0];
     let mut batch = Batch::new();
     let row = [&format, env!("CARGO_PKG_VERSION").as_bytes()].concat();
-    batch.put(Table::Cluster.key(&[FORMAT_ROW]), row);
+    batch.put(format_key(), row);
     batch
+}
+
+pub(crate) fn format_key() -> Key {
+    Table::Cluster.key(&[FORMAT_ROW])
 }
 
 /// Content of the store at the start.

@@ -11,9 +11,10 @@ impl Catalog {
         self.held_back = why;
     }
 
-    /// Whether this node's log exceeds the limits of level 7.
+    /// Whether this node's log exceeds the limits of level 7 with permission. Records that return
+    /// from peers after a restore can exceed them without.
     pub(crate) fn needs_level(&self) -> bool {
-        self.logs.get(&self.me).is_some_and(Log::needs_level)
+        self.held_back.is_none() && self.logs.get(&self.me).is_some_and(Log::needs_level)
     }
 
     pub(crate) fn usage(&self) -> [Usage; 3] {

@@ -1,4 +1,4 @@
-//! Kinds of records that the first version does not know, and how it handles them.
+//! Records of later kinds, which a host keeps and passes on even if it does not know them.
 
 use super::*;
 
@@ -25,7 +25,7 @@ fn sum_of_old(catalog: &Catalog, n: u8) -> u64 {
 }
 
 #[test]
-fn the_last_writer_wins_and_older_versions_compute_the_same_digest() {
+fn the_last_writer_wins_and_hosts_that_lack_the_kind_compute_the_same_digest() {
     let roster = roster(2);
     let (mut one, mut two) = (catalog(1, &roster), catalog(2, &roster));
     let mut all = write(&mut one, 1, OURS, Some(b"first"), 0);
@@ -144,7 +144,12 @@ fn a_record_in_a_full_log_yields_only_to_a_twin_that_fits() {
         };
         Record::sign(&roster.cluster(), &identity(2), &draft).unwrap()
     };
-    let records: Vec<Record> = (1..=9999).map(|n| sign(n, n, 300)).collect();
+    // The short records use up the room that the long ones leave.
+    let lengths = [vec![300], vec![800; 4500], vec![0; 10]].concat();
+    let records: Vec<Record> = (1..)
+        .zip(lengths)
+        .map(|(n, length)| sign(n, n, length))
+        .collect();
     let mut one = catalog(1, &roster);
     insert_all(&mut one, &records, &roster, NOON);
     let writer = identity(2).id();
@@ -152,7 +157,7 @@ fn a_record_in_a_full_log_yields_only_to_a_twin_that_fits() {
     assert!(before.len() < records.len());
 
     let winning_twin = |length| {
-        (1000..)
+        (10_000..)
             .map(|key| sign(1, key, length))
             .find(|twin| twin.hash() < records[0].hash())
             .unwrap()
@@ -163,4 +168,21 @@ fn a_record_in_a_full_log_yields_only_to_a_twin_that_fits() {
 
     let applied = one.insert(&winning_twin(300), &roster, NOON).unwrap();
     assert!(applied.is_stored && applied.warning.is_some());
+}
+
+#[test]
+fn own_records_that_return_from_peers_start_no_level_that_is_held_back() {
+    let roster = roster(2);
+    let mut before = catalog(1, &roster);
+    let mut lost = Vec::new();
+    for key in 0..100 {
+        let written = before.write(&(OWN, vec![key]), Some(&[7; 800]), 0, &identity(1), NOON);
+        lost.extend(written.unwrap().records);
+    }
+    assert!(before.needs_level());
+
+    let mut restored = catalog(1, &roster);
+    restored.set_held_back(Some("why".to_owned()));
+    insert_all(&mut restored, &lost, &roster, NOON);
+    assert!(same(&before, &restored) && !restored.needs_level());
 }

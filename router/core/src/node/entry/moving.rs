@@ -5,7 +5,7 @@ use super::meta::{Meta, MetaError, cluster_of};
 use crate::catalog::Catalog;
 use crate::former::Former;
 use crate::roster::Roster;
-use crate::store::{Batch, Stored, Table};
+use crate::store::{Batch, Stored, Table, format_key};
 use weft_model::objects::{BoundName, Endpoint, PolicyMode, default_network, is_declared};
 use weft_model::{AddressPlan, Generation, NetworkName, NodeId, ServiceName, WallMicros};
 
@@ -76,6 +76,10 @@ impl Moving {
                 moving.stored.0.insert(table.key(&[key]), value.to_vec());
             }
         }
+
+        // The other cluster may have members that lack the level which this one has started.
+        moving.left_behind.delete(format_key());
+        moving.stored.0.remove(&format_key());
 
         let (key, row) = Former::row_with(stored, meta.cluster, meta.secrets.first());
         moving.left_behind.put(key.clone(), row.clone());
