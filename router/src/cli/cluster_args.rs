@@ -140,8 +140,11 @@ Examples:
   weft node leave-behind h3 h4   both are off, and are the last hosts with the previous version")]
 pub(crate) struct NodeLeaveBehindArgs {
     /// Names or ids of all hosts that `weft status` lists under "older weft"
-    #[arg(value_name = "NODE", required = true)]
+    #[arg(value_name = "NODE", required = true, value_delimiter = ',')]
     pub(crate) nodes: Vec<String>,
+    /// Don't ask for confirmation
+    #[arg(long, short)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) json: JsonFlag,
 }

@@ -211,6 +211,9 @@ pub(crate) fn run(args: &InstallArgs) -> anyhow::Result<()> {
         );
     }
 
+    if args.root.is_none() {
+        Copies::of(&installed(&prefix)).keep_way_back(Path::new("/proc/self/exe"))?;
+    }
     for InstallFile { path, bytes, mode } in files {
         let path = root.join(path.strip_prefix("/").unwrap_or(&path));
         let directory = path.parent().unwrap_or(root);
@@ -231,7 +234,8 @@ pub(crate) fn run(args: &InstallArgs) -> anyhow::Result<()> {
     }
     match service::install() {
         Ok(()) => show::line(
-            "weft starts at each boot once this host is in a cluster: weft up [--join TOKEN]",
+            "weft starts at each boot if this host is in a cluster; if it is not yet: \
+             weft up [--join TOKEN]",
         ),
         Err(error) => show::line(&format!(
             "weft does not start at boot automatically: {error:#}"

@@ -91,6 +91,9 @@ pub(super) fn up(args: UpArgs, environment: Environment) -> anyhow::Result<ExitC
             return Ok(ExitCode::SUCCESS);
         }
         if args.take_over || (by_service && !is_in_foreground(&client)?) {
+            if let Some(why) = succession::obstacle(&status.version, &status.held_back_by) {
+                bail!(why);
+            }
             config.take_over = true;
             return run_in_foreground(config, json);
         }
@@ -318,7 +321,6 @@ fn with_new_flags(
 pub(super) fn restart(args: &RestartArgs, environment: &Environment) -> anyhow::Result<()> {
     need_root("weft restart")?;
     let client = environment.client()?;
-    check_succession(&client.get(&routes::STATUS)?)?;
     let mut current: Options = client.get(&routes::GIVEN_OPTIONS)?;
     current.run_dir = Some(environment.run_dir()?);
     let file = FileConfig::load(environment.file_flag.as_deref().or(current.file.as_deref()))?;
@@ -342,14 +344,6 @@ pub(super) fn restart(args: &RestartArgs, environment: &Environment) -> anyhow::
     Ok(())
 }
 
-/// Fails if this program would be cut off from members that the running daemon works with.
-fn check_succession(status: &Status) -> anyhow::Result<()> {
-    match succession::obstacle(&status.version, &status.held_back_by) {
-        Some(why) => bail!("the running daemon continues, because {why}"),
-        None => Ok(()),
-    }
-}
-
 /// Fails if only the program or user that started the daemon can restart it.
 pub(super) fn check_replaceable(current: &Options, status: &Status) -> anyhow::Result<()> {
     if current.foreground && !service::runs(status.pid) {
@@ -369,6 +363,9 @@ pub(super) fn check_restart(next: &UpConfig, status: &Status) -> anyhow::Result<
         return Ok(());
     }
 
+    if let Some(why) = succession::obstacle(&status.version, &status.held_back_by) {
+        bail!("the running daemon continues, because {why}");
+    }
     for warning in &status.warning_details {
         match warning.code.as_str() {
             // The daemon could neither end nor start.
@@ -417,7 +414,6 @@ pub(super) fn replace_daemon(
     config: UpConfig,
     status: &Status,
 ) -> anyhow::Result<Summary> {
-    check_succession(status)?;
     if !service::runs(status.pid) {
         return hand_over(client, config);
     }

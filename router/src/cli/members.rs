@@ -171,6 +171,9 @@ pub(super) fn rekey(args: &NodeRekeyArgs, client: &Client) -> anyhow::Result<()>
 }
 
 pub(super) fn leave_behind(args: &NodeLeaveBehindArgs, client: &Client) -> anyhow::Result<()> {
+    let question = "No host can go back to the previous version afterwards. Continue?";
+    confirm(question, args.yes)?;
+
     let request = LevelRequest {
         without: args.nodes.clone(),
     };
@@ -179,7 +182,7 @@ pub(super) fn leave_behind(args: &NodeLeaveBehindArgs, client: &Client) -> anyho
 
     show::data(args.json.json, &request, |request| {
         format!(
-            "the features of this version are on; when {} returns, {UPGRADE_STOPPED}",
+            "the features of this version are on, and no host can go back; when {} returns, {UPGRADE_STOPPED}",
             request.without.join(" or ")
         )
     });

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use weft_daemon::unanswered;
 use weft_model::command;
 use weft_model::control::Via;
+use weft_model::objects::UPGRADE_STOPPED;
 
 use super::addresses::{self, via_variable};
 use super::host::{Host, Status};
@@ -134,7 +135,11 @@ pub(super) fn connect(members: &[Member<'_>], via: &[String]) -> Vec<(String, an
     let excused = excused_count(&counts.collect::<Vec<_>>(), members.len());
     let errors = gaps.into_iter().filter_map(|Gap { member, missing }| {
         let error = match missing {
+            _ if is_too_old(member, members) => {
+                anyhow!("its weft is too old for the cluster; {UPGRADE_STOPPED}")
+            }
             Ok(missing) if missing.len() <= excused => return None,
+            Ok(missing) if missing.iter().all(|other| is_too_old(other, members)) => return None,
             Ok(missing) => anyhow!(
                 "is a member, but lacks contact with other hosts; open {}, or UDP port {} on this \
                  host. To see what it has tried, run there: weft peers",
@@ -146,6 +151,11 @@ pub(super) fn connect(members: &[Member<'_>], via: &[String]) -> Vec<(String, an
         Some((member.host.name.clone(), error))
     });
     errors.collect()
+}
+
+fn is_too_old(member: &Member<'_>, members: &[Member<'_>]) -> bool {
+    let mut too_old = members.iter().flat_map(|other| &other.status.too_old);
+    too_old.any(|name| *name == member.status.name)
 }
 
 /// Returns how many others a member may miss without being at fault: as many as the larger side of

@@ -16,7 +16,7 @@ use clap::Args;
 use weft_model::command;
 
 use self::baseline::Baseline;
-use self::files::{conclude, copy, digest, digests, exists, link, save_running};
+use self::files::{conclude, copy, digest, digests, exists, link, save_running, version};
 use self::lock::Lock;
 use self::progress::Progress;
 use super::copies::Copies;
@@ -93,7 +93,7 @@ pub(crate) fn upgrade(args: &UpgradeArgs, variables: Variables) -> anyhow::Resul
     for host in &hosts {
         // A host without an answer gets its error when it is its turn.
         if let Ok(Some(status)) = host.status()
-            && let Some(why) = levels::obstacle(&status, args.back)
+            && let Some(why) = obstacle(host, &status, args)
         {
             bail!("{}: nothing was changed, because {why}", host.name);
         }
@@ -106,6 +106,7 @@ pub(crate) fn upgrade(args: &UpgradeArgs, variables: Variables) -> anyhow::Resul
             note_way_back(&rows, args.prefix.as_deref());
         }
         let (status, warnings, done) = done.with_context(|| match host.shell {
+            Shell::Local(_) if args.back => "can't go back".to_owned(),
             Shell::Local(_) => "can't upgrade this host".to_owned(),
             Shell::Remote(_) => format!("{}: the remaining hosts were not changed", host.name),
         })?;
@@ -121,6 +122,15 @@ pub(crate) fn upgrade(args: &UpgradeArgs, variables: Variables) -> anyhow::Resul
 
     show::data(args.json.json, &rows, |rows| super::table_of(rows));
     Ok(ExitCode::SUCCESS)
+}
+
+fn obstacle(host: &Host<'_>, status: &Status, args: &UpgradeArgs) -> Option<String> {
+    if !args.back {
+        return levels::against_upgrade(status, args.program.is_none());
+    }
+
+    let copies = Copies::of(host.weft.as_deref()?);
+    levels::against_return(status, &version(host, &copies.previous)?)
 }
 
 /// Names the hosts that have the new program. `--back` would give the others an even older one.
@@ -239,6 +249,11 @@ fn go_forward(
         .and_then(|_| restart(host))
         .and_then(|()| check(host, before, &known));
     if let Err(error) = &changed {
+        if let Ok(Some(status)) = host.status()
+            && let Some(why) = levels::against_return(&status, &before.version)
+        {
+            bail!("{error:#}; the new program stays, because {why}");
+        }
         report(
             &host.name,
             "problems with the new program; restoring the old one",
@@ -329,12 +344,10 @@ fn restore(
 /// daemon, so each command can meet one that is not ready.
 fn start_restored(host: &Host<'_>, working_pid: Option<u32>) -> anyhow::Result<()> {
     let attempt = || {
-        if host
-            .status()?
-            .is_none_or(|status| Some(status.pid) != working_pid)
-        {
-            host.weft("restart", &[])
-                .or_else(|_| host.weft(&host.up_as_before(), &[]))?;
+        match host.status()? {
+            Some(status) if Some(status.pid) == working_pid => {}
+            Some(_) => drop(host.weft("restart", &[])?),
+            None => drop(host.weft(&host.up_as_before(), &[])?),
         }
         host.status()?.context("weft is not running").map(drop)
     };

@@ -61,7 +61,9 @@ pub(super) fn status(view: &View, setup: &Setup, parts: PartStates) -> Status {
         cipher: setup.cipher.to_owned(),
         drops: rows::drops(&parts.drops),
         questions: parts.questions,
-        held_back_by: names(view, |id| view.behind.contains_key(id)),
+        held_back_by: names(view, |id| {
+            view.level < Level::OURS && view.behind.contains_key(id)
+        }),
         too_old: names(view, |id| view.is_too_old(id)),
         converted: view.level > Level::PREVIOUS,
         starting: starting(view, parts.now),

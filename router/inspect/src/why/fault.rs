@@ -375,7 +375,10 @@ impl Fault {
             Fault::HostRemoved { host } => Some(format!(
                 "on {host}, run weft reset, and weft up --join with a new token"
             )),
-            Fault::HostTooOld { host } => Some(format!("upgrade weft on {host}")),
+            Fault::HostTooOld { host } => Some(format!(
+                "upgrade {host}: {}",
+                weft_model::objects::UPGRADE_STOPPED
+            )),
             Fault::MulticastOff { network } => {
                 Some(command!("weft network set {} --multicast on", network).to_string())
             }

@@ -115,7 +115,8 @@ fn reference_rows() -> Vec<Row> {
 /// Returns the command that a row describes, without its arguments: `weft node rm`.
 fn command_of(row: &Row) -> Option<String> {
     let words = code_spans(&row.cells[0]).next()?.split(' ');
-    let names = words.take_while(|word| word.chars().all(|c| c.is_ascii_lowercase()));
+    let is_name = |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_lowercase());
+    let names = words.take_while(|word| word.split('-').all(is_name));
     Some(Vec::from_iter(names).join(" ")).filter(|name| name.starts_with("weft "))
 }
 

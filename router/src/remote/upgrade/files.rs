@@ -25,6 +25,14 @@ pub(super) fn digest(host: &Host<'_>, path: &str) -> Option<String> {
     output.ok()?.split_whitespace().next().map(str::to_owned)
 }
 
+/// Returns the version of a program, or `None` if it does not run.
+pub(super) fn version(host: &Host<'_>, path: &str) -> Option<String> {
+    let printed = host
+        .as_root(&format!("{} --version", quoted(path)), &[])
+        .ok()?;
+    printed.split_whitespace().nth(1).map(str::to_owned)
+}
+
 /// Reads the digests of the installed program, the running one, and the copy `saved`.
 pub(super) fn digests(host: &Host<'_>, copies: &Copies, daemon: &Status, saved: &str) -> Digests {
     Digests {

@@ -111,6 +111,7 @@ fn only_an_administrator_leaves_hosts_behind_and_only_all_that_are_down() {
     let mut refusal = |by, hosts| mixed.leave_behind(by, hosts).unwrap_err();
     assert!(refusal(0, &["host-2"]).contains("is running"));
     assert!(refusal(0, &["host-1"]).contains("nothing waits"));
+    assert!(refusal(0, &["host-0"]).contains("nothing waits"));
     assert!(refusal(0, &[]).contains("too: host-2"));
 
     mixed.stage.stop(OLD);

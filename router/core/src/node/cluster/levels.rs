@@ -11,10 +11,7 @@ use crate::node::io::{CommandError, Output};
 use crate::node::removal::Cause;
 use crate::node::removal::lookup::find_node;
 use crate::store::{self, Batch};
-use weft_model::{NodeId, Now, command};
-
-/// Most hosts that an error names.
-const MAX_NAMED: usize = 5;
+use weft_model::{ErrorKind, NodeId, Now, command};
 
 impl Cluster {
     /// Reads the levels in the records of these nodes.
@@ -93,11 +90,13 @@ impl Cluster {
         let level = self.config.level;
         let mut named = BTreeSet::new();
         for host in hosts {
-            let (id, name) = find_node(host, Cause::Unwanted, &self.replica, &self.space)?;
-            if !behind.contains_key(&id) {
-                let text = format!("nothing waits for {name}; see: weft status");
-                return Err(CommandError::conflict(text));
-            }
+            let text = format!("nothing waits for {host}; see: weft status");
+            let (id, name) = match find_node(host, Cause::Unwanted, &self.replica, &self.space) {
+                Ok((id, name)) if behind.contains_key(&id) => (id, name),
+                // That kind is the error for this node.
+                Err(error) if error.kind != ErrorKind::Invalid => return Err(error),
+                _ => return Err(CommandError::conflict(text)),
+            };
             if !self.peers.is_down(&id) {
                 let text = format!("{name} is running, and would be cut off; upgrade it instead");
                 return Err(CommandError::conflict(text));
@@ -122,9 +121,9 @@ impl Cluster {
 
     /// Returns the end of an error about something that needs the level.
     fn held_back<'a>(&self, behind: impl Iterator<Item = &'a NodeId>) -> String {
-        let names = self.replica.sorted_names(behind.take(MAX_NAMED));
+        let names = self.replica.sorted_names(behind);
         format!(
-            "until all hosts run weft {}; upgrade {}. To go on without hosts that are down: {}",
+            "until all hosts run weft {}; upgrade {}. Only for hosts that stay off for long: {}",
             self.config.level,
             names.join(", "),
             command!("weft node leave-behind").args(&names)

@@ -1,5 +1,6 @@
 //! Hosts that are too old, and what waits for the last host with 0.7.0.
 
+use nix::sys::signal::Signal;
 use serde_json::json;
 use weft_lab::{Host, Lab, Release, Server};
 
@@ -7,6 +8,7 @@ use super::PREVIOUS;
 use crate::cluster_status::states;
 use crate::disks::warning;
 use crate::labels::words;
+use crate::servers::Laptop;
 
 const TOO_OLD: Release = Release::Sixth;
 /// So many rules exceed the 64 KiB of 0.7.0.
@@ -22,7 +24,7 @@ fn rule_count(host: &Host) -> usize {
 }
 
 fn upgrade_stopped(host: &Host) {
-    host.weft(&["down"]).ok();
+    host.end(host.daemon_pid(), Signal::SIGTERM);
     host.install(Release::Current);
     host.up(&[]);
 }
@@ -114,6 +116,8 @@ fn upgrade_waits_for_a_member_with_0_6_0_and_going_back_ends_with_converted_data
     let before = daemons();
     for (command, outcome) in [
         ("restart", "the running daemon continues"),
+        ("config check", "the running daemon continues"),
+        ("config set log debug", "the running daemon continues"),
         ("upgrade", "nothing was changed"),
     ] {
         let error = today(command).fails_with(1);
@@ -139,7 +143,7 @@ fn upgrade_waits_for_a_member_with_0_6_0_and_going_back_ends_with_converted_data
         server.sh("weft policy apply /root/rules").is_ok()
     });
     let error = today("upgrade --back").fails_with(1);
-    assert!(error.contains("previous version can't read"), "{error}");
+    assert!(error.contains("weft 0.7.0 can't read"), "{error}");
     assert_eq!(server.status()["version"], env!("CARGO_PKG_VERSION"));
 }
 
@@ -167,6 +171,7 @@ fn many_rules_wait_for_a_host_with_0_7_0_until_it_is_left_behind() {
     lab.wait("it is left behind", 30, || leave_behind().is_ok());
     apply().ok();
     assert_eq!(new.status()["converted"], true);
+    assert!(!new.weft(&["status"]).ok().contains("wait for them"));
 
     old.up(&[]);
     wait_until_too_old(&lab, new, old);
@@ -183,5 +188,62 @@ fn many_rules_wait_for_a_host_with_0_7_0_until_it_is_left_behind() {
     lab.wait_members(&hosts);
     lab.wait("both have all rules", 30, || {
         hosts.iter().all(|host| rule_count(host) == RULES)
+    });
+}
+
+#[test]
+fn host_that_moves_to_another_cluster_leaves_its_level_behind() {
+    let lab = Lab::new("level-moves");
+    let hosts = lab.two();
+    let [old, new] = &hosts;
+    old.install(PREVIOUS);
+    old.up(&[]);
+    new.up(&[]);
+    let apply = |rules: &str| new.weft_with(&words("policy apply -"), rules.as_bytes());
+    apply(&many_rules()).ok();
+    assert_eq!(new.status()["converted"], true);
+    apply("# no rules\n").ok();
+
+    new.join(old);
+    lab.wait_members(&hosts);
+    new.weft(&["restart"]).ok();
+    lab.wait_members(&hosts);
+    assert_ne!(new.status()["converted"], true);
+}
+
+#[test]
+fn up_on_names_a_host_that_is_too_old_and_an_installation_can_be_undone() {
+    let lab = Lab::new("too-old-on");
+    let subnet = lab.subnet("a");
+    let laptop = Laptop::boot(&lab.host("laptop", &subnet));
+    let servers = ["h1", "h2"].map(|name| Server::boot(&lab.host(name, &subnet)));
+    let [h1, h2] = &servers;
+    for server in &servers {
+        laptop.may_enter(server, "root");
+        server.run(&[&TOO_OLD.binary("weft"), "install"]).ok();
+    }
+    h1.sh("weft up --esp never").ok();
+    let token = h1.sh("weft token").ok();
+    h2.run_with(&words("weft up --esp never --join -"), token.as_bytes())
+        .ok();
+
+    let weft = Host::binary("weft");
+    h1.sh(&format!(
+        "systemctl stop weft; {weft} install; systemctl start weft"
+    ))
+    .ok();
+    lab.wait("h2 is too old", 30, || {
+        h1.status()["too_old"] == json!(["h2"])
+    });
+    let on = format!("root@{},root@{}", h1.host().v4(), h2.host().v4());
+    let error = laptop.weft(&["up", "--on", &on]).fails_with(1);
+    assert!(
+        error.contains("is too old") && !error.contains("UDP"),
+        "{error}"
+    );
+
+    h1.sh("weft upgrade --back").ok();
+    lab.wait("both are in contact again", 30, || {
+        h1.status()["nodes_alive"] == 2
     });
 }
