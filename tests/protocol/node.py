@@ -7,7 +7,15 @@ from ipaddress import ip_address
 from secrets import randbelow, randbits, token_bytes
 
 from cluster import Invitation, Welcome
-from handshake import LEVEL, Attempt, Handshake, JoinHandshake, KemKey, MemberHandshake, capabilities
+from handshake import (
+    LEVEL,
+    Attempt,
+    Handshake,
+    JoinHandshake,
+    KemKey,
+    MemberHandshake,
+    capabilities,
+)
 from keys import Identity, Session
 from wire import (
     CONTROL,

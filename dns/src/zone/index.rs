@@ -170,7 +170,7 @@ fn project_names(view: &View, hash: &RandomState) -> HashSet<u64> {
         hashes.extend(names.map(|name| hash.hash_one((part.project.as_str(), name.as_str()))));
     }
 
-    // Older versions and other engines announce no projects.
+    // Other engines announce no projects.
     for Away { endpoint, .. } in view.away.iter().filter(|away| !away.is_removed) {
         if let Some(project) = endpoint.project() {
             let names = endpoint.names.iter().map(Label::as_str);

@@ -376,7 +376,7 @@ struct Planner<'a> {
 
 impl<'a> Planner<'a> {
     fn new(request: &'a Request<'a>, model: &'a Model, state: &'a ProjectState) -> Self {
-        let copies = state.homes.iter().flat_map(|homes| homes.copies.values());
+        let copies = state.homes.copies.values();
         let mut homes = copies.flat_map(Copies::homes);
         let has_home = homes.any(|one| one.local && one.copy.state != CopyState::Planned);
         let has_containers = state.services.iter().any(|row| {
@@ -397,16 +397,15 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns a service's copies, with those that only rows show: of a command that has just
-    /// begun, and of old versions of weft.
+    /// begun, and of a host whose homes have not arrived.
     fn copies(&self, name: &str) -> Copies {
-        let homes = self.state.homes.as_ref();
-        let known = homes.and_then(|homes| homes.copies.get(name));
+        let known = self.state.homes.copies.get(name);
         let mut copies = known.cloned().unwrap_or_default();
 
         for row in rows_of(self.state, name) {
             let counts = match row.state {
                 ServiceState::Planned => !row.local,
-                ServiceState::Removed => homes.is_none(),
+                ServiceState::Removed => false,
                 _ => true,
             };
             if counts
@@ -429,10 +428,7 @@ impl<'a> Planner<'a> {
     }
 
     fn is_allowed_here(&self, step: &Step) -> bool {
-        self.state
-            .homes
-            .as_ref()
-            .is_none_or(|homes| step.allows(&homes.node))
+        step.allows(&self.state.homes.node)
     }
 
     /// Whether the service moves from a bridge on which it had clients. A spare has none, also in a
@@ -455,14 +451,14 @@ impl<'a> Planner<'a> {
         let service = &self.model.services[name];
         let copies = self.copies(name);
         let is_stored = copies.has_data() || copies.own().is_some_and(|own| own.copy.has_data);
-        let homes = self.state.homes.as_ref();
+        let homes = &self.state.homes;
         let mut step = Step {
             decision: Decision::Named,
             has_data: (is_stored && !service.is_replicated()) || self.model.has_data(name),
             is_single: is_single(service),
             left: BTreeSet::new(),
-            allowed: homes.and_then(|homes| allowed_hosts(self.model, name, &homes.members)),
-            former: homes.map_or_else(Vec::new, |homes| former_homes(self.model, name, homes)),
+            allowed: allowed_hosts(self.model, name, &homes.members),
+            former: former_homes(self.model, name, homes),
             copies,
         };
 
@@ -593,8 +589,8 @@ impl<'a> Planner<'a> {
 
     /// Containers that the command does not update keep their images.
     fn file(&self, here: &[&String]) -> Vec<ServiceDefinition> {
-        let homes = self.state.homes.as_ref();
-        let before = homes.and_then(|homes| homes.files.get(&homes.node));
+        let homes = &self.state.homes;
+        let before = homes.files.get(&homes.node);
         let mut file = definitions(self.model);
         for service in &mut file {
             let is_updated = here.contains(&&service.name) && self.request.kind != StartKind::Run;

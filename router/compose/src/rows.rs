@@ -1,15 +1,14 @@
 //! Finds the rows of a service in the state of its project.
 
 use weft_model::compose::{ProjectState, ServiceOnHost};
-use weft_model::objects::{ServiceState, query_name};
+use weft_model::objects::ServiceState;
 
-/// Hosts with an older weft know only the DNS form of a service's name.
 pub fn all_rows<'a>(
     state: &'a ProjectState,
     service: &str,
 ) -> impl Iterator<Item = &'a ServiceOnHost> + Clone {
     let rows = state.services.iter();
-    rows.filter(move |row| row.service == service || row.service == query_name(service))
+    rows.filter(move |row| row.service == service)
 }
 
 /// Returns the rows that matter to this host's clients. Hosts that have only the service's data

@@ -29,7 +29,7 @@ pub fn project_state(view: &View, project: &str, is_held: bool) -> ProjectState 
         is_held,
         has_other_hosts: view.members.len() > 1,
         services: services(view, project, &homes.copies),
-        homes: Some(homes),
+        homes,
     }
 }
 

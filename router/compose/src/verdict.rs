@@ -84,7 +84,7 @@ mod tests {
             });
             let state = ProjectState {
                 services: rows.collect(),
-                ..ProjectState::default()
+                ..crate::plan::tests::state("")
             };
             let awaited = Awaited {
                 goal,

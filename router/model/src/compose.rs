@@ -296,15 +296,14 @@ pub struct Moved {
 }
 
 /// A project as this host knows it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectState {
     /// This host keeps the project's networks on weft.
     pub is_held: bool,
     /// The cluster has other members.
     pub has_other_hosts: bool,
     pub services: Vec<ServiceOnHost>,
-    #[serde(default)]
-    pub homes: Option<HomesState>,
+    pub homes: HomesState,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -188,7 +188,7 @@ pub(crate) fn updated(
         choice.weights.clear();
     }
     next.choice = Some(choice);
-    next.scheduling = updated_scheduling(next.scheduling, args);
+    next.scheduling = Some(updated_scheduling(next.scheduling, args));
 
     if args.proxy_protocol || args.no_proxy_protocol {
         next.proxy_protocol = Some(args.proxy_protocol);
@@ -199,12 +199,11 @@ pub(crate) fn updated(
     Ok(next)
 }
 
-/// Returns `None` for a service that neither has nor gets such settings.
-fn updated_scheduling(present: Option<Scheduling>, args: &ServiceUpdateArgs) -> Option<Scheduling> {
+fn updated_scheduling(present: Option<Scheduling>, args: &ServiceUpdateArgs) -> Scheduling {
     let mut next = args.choice.scheduling().or(present.unwrap_or_default());
     next.scheduler.take_if(|_| args.no_scheduler);
     next.slow_start_secs.take_if(|_| args.no_slow_start);
-    (present.is_some() || !next.is_empty()).then_some(next)
+    next
 }
 
 /// Applies the flags for ports and published ports.

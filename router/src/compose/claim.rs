@@ -78,11 +78,9 @@ impl<'a> Claimant<'a> {
     }
 
     fn note_constraints(&self, request: &Request<'a>, state: &ProjectState) {
-        let Some(homes) = &state.homes else {
-            return;
-        };
+        let members = &state.homes.members;
         for name in request.candidates(self.model) {
-            for note in constraints::notes(name, &self.model.services[name], &homes.members) {
+            for note in constraints::notes(name, &self.model.services[name], members) {
                 eprintln!("weft: note: {note}");
             }
         }

@@ -80,7 +80,7 @@ fn of_second_copies(arguments: &Arguments, state: &ProjectState) -> Vec<String> 
         _ => false,
     };
 
-    let services = state.homes.iter().flat_map(|homes| &homes.copies);
+    let services = state.homes.copies.iter();
     let stopped =
         services.filter(|(name, _)| is_pause && (named.is_empty() || named.contains(name)));
     let notes = stopped.filter_map(|(name, copies)| {

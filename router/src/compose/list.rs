@@ -82,10 +82,7 @@ pub(super) fn ps(
 
 /// Says why this host's clients don't use a copy.
 fn remark(state: &ProjectState, row: &ServiceOnHost) -> &'static str {
-    let copies = state
-        .homes
-        .iter()
-        .filter_map(|homes| homes.copies.get(&row.service));
+    let copies = state.homes.copies.get(&row.service).into_iter();
     let mut homes = copies.flat_map(Copies::primaries);
     if !row.spare {
         ""

@@ -55,7 +55,7 @@ pub(super) fn run(
 
 /// Says whether the named copies with data are retired, if their service has another copy.
 fn report_second_copies(request: &VacateRequest, state: &ProjectState) {
-    for (service, copies) in state.homes.iter().flat_map(|homes| &homes.copies) {
+    for (service, copies) in &state.homes.copies {
         let Some(own) = copies.own().map(|own| own.copy) else {
             continue;
         };

@@ -12,8 +12,6 @@ use crate::remote::PROGRAMS;
 
 /// Exit status of a shell if the program does not exist.
 const NOT_FOUND: i32 = 127;
-/// Exit status of an older weft that does not know the command.
-const WRONG_USAGE: i32 = 2;
 /// Exit status of ssh if the connection failed. It has printed the reason.
 const SSH_FAILED: i32 = 255;
 
@@ -32,12 +30,6 @@ pub(crate) fn serve_on(host: &str, port: Option<u16>) -> anyhow::Result<ExitCode
             "weft is not installed on {host}: {}",
             command!("weft up --on {}", host)
         ),
-        Some(WRONG_USAGE) => {
-            bail!(
-                "the weft on {host} is too old for this page; to upgrade it: {}",
-                command!("weft upgrade --on {}", host)
-            )
-        }
         Some(SSH_FAILED) => bail!("the connection to {host} failed"),
         _ => Ok(ExitCode::FAILURE),
     }

@@ -95,7 +95,7 @@ fn events(client: &Client, poll: &PollRequest) -> Result<Events, ClientError> {
 }
 
 impl PollReply {
-    /// Leaves out a part that an older daemon doesn't know, or whose answer is too long. Other
+    /// Leaves out a part that the daemon refuses, or whose answer is too long. Other
     /// errors are returned.
     fn without(&mut self, name: &'static str, error: ClientError) -> Result<(), ClientError> {
         match &error {

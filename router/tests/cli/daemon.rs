@@ -54,9 +54,10 @@ fn answer_one(mut stream: UnixStream, notes: &Mutex<Vec<(String, Value)>>) {
     let mut body = vec![0; length];
     reader.read_exact(&mut body).unwrap();
     let body = serde_json::from_slice(&body).unwrap_or(Value::Null);
-    notes.lock().unwrap().push((line.clone(), body));
     let socket = stream.local_addr().unwrap();
-    let (status, answer) = prepared(&line, socket.as_pathname().unwrap().parent().unwrap());
+    let host = socket.as_pathname().unwrap().parent().unwrap();
+    let (status, answer) = prepared(&line, &body, host);
+    notes.lock().unwrap().push((line, body));
     let text = answer.to_string();
     write!(
         stream,
@@ -82,12 +83,16 @@ fn network(name: &str, used: u64) -> Value {
     })
 }
 
-fn prepared(line: &str, host: &Path) -> (u16, Value) {
-    // Like an older daemon, which looks at no question behind a path.
+fn is_own_token(text: &Value) -> bool {
+    let token = weft_core::token::Token::parse(text.as_str().unwrap()).unwrap();
+    token.body().cluster.to_string() == "0123456789ab"
+}
+
+fn prepared(line: &str, body: &Value, host: &Path) -> (u16, Value) {
     let path = line.split('?').next().unwrap_or(line);
     let answer = match path {
         "GET /v1/status" => json!({
-            "version": "0.1.0", "node": "abcdefgh", "name": "alpha", "cluster": "0123456789ab", "pid": 1,
+            "version": env!("CARGO_PKG_VERSION"), "node": "abcdefgh", "name": "alpha", "cluster": "0123456789ab", "pid": 1,
             "uptime_secs": 3700, "port": 6783, "range": "10.32.0.0/12", "host_ip": "10.32.0.1",
             "dns": "127.0.0.1", "netns": "weft-no-such-netns", "nodes_alive": 2, "nodes": 3,
             "endpoints_local": 1, "endpoints": 4, "services": 1, "cipher": "AES-256-GCM",
@@ -104,6 +109,7 @@ fn prepared(line: &str, host: &Path) -> (u16, Value) {
         "PUT /v1/services/web" => service(json!([])),
         "GET /v1/networks" => json!([network("default", 0), network("blue", 4000)]),
         "POST /v1/networks" => network("blue", 0),
+        "POST /v1/nodes/find" if is_own_token(&body["token"]) => json!({}),
         "POST /v1/token" => json!({ "token": "weft1_thetoken" }),
         "POST /v1/attach" => json!({
             "id": "0011223344556677", "ip": "10.32.0.7", "ip6": "fd00::7", "gateway": "169.254.1.1",

@@ -95,12 +95,10 @@ impl Concern {
 }
 
 pub(super) fn find(planner: &Planner<'_>, plan: &Plan<'_>) -> Vec<Concern> {
-    let mut concerns = Vec::new();
-    if let Some(homes) = &planner.state.homes {
-        concerns.extend(of_files(planner, homes));
-        concerns.extend(of_renaming(planner, plan, homes));
-        concerns.extend(of_volumes(planner, plan, homes));
-    }
+    let homes = &planner.state.homes;
+    let mut concerns = of_files(planner, homes);
+    concerns.extend(of_renaming(planner, plan, homes));
+    concerns.extend(of_volumes(planner, plan, homes));
 
     let services = plan
         .here

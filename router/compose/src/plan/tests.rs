@@ -1,7 +1,7 @@
 //! Plans beside hosts that announce no homes.
 
 use serde_json::json;
-use weft_model::compose::ServiceOnHost;
+use weft_model::compose::{HomesState, ServiceOnHost};
 
 use super::*;
 use crate::dependencies::awaited;
@@ -31,7 +31,14 @@ pub(crate) fn state(rows: &str) -> ProjectState {
     });
     ProjectState {
         services: rows.collect(),
-        ..ProjectState::default()
+        is_held: false,
+        has_other_hosts: false,
+        homes: HomesState {
+            node: "this".parse().unwrap(),
+            members: ["this", "other"].map(|name| name.parse().unwrap()).into(),
+            copies: Default::default(),
+            files: Default::default(),
+        },
     }
 }
 

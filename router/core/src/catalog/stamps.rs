@@ -1,5 +1,5 @@
 //! Corrects wrong timestamps of own records, which this host's clock caused, by writing the records
-//! again. Members of the first release go by timestamps alone.
+//! again.
 
 use std::time::Duration;
 

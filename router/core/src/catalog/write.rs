@@ -221,7 +221,7 @@ impl Catalog {
         identity: &Identity,
         wall: WallMicros,
     ) -> Result<Written, WriteError> {
-        // The first release supports only names of one label with one address.
+        // The name's own record holds only names of one label with one address.
         let (first, more) = match (name.label(), ips.split_first()) {
             (Some(_), Some((first, more))) => (Some(*first), more),
             _ => (None, ips),

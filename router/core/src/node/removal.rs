@@ -230,7 +230,7 @@ impl Removals {
         replica: &Replica,
         peers: &Peers,
     ) -> bool {
-        // Without exemptions, as in 0.6.0, a single administrator could remove only one worker.
+        // Without exemptions, a single administrator could remove only one worker.
         let roster = replica.roster();
         let mut stolen = replica.catalog.pending_rekeys(by);
         stolen.retain(|id| roster.is_member(id) && roster.is_worker(id));

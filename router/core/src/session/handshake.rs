@@ -32,7 +32,7 @@ use weft_model::wire;
 use weft_model::wire::{DatagramType, VERSION};
 use weft_model::{ClusterId, Generation, NodeId, Secret};
 
-/// Value of `framing` in the first version, although it accepts kinds 3 and 4, too.
+/// Value of `framing` that all releases send.
 const FIRST_FRAMES: u16 = 0b11;
 
 /// Features of a node, sent in both directions. The layout is fixed: later versions add fields to
@@ -43,7 +43,7 @@ pub struct Capabilities {
     pub version: u8,
     /// Preferred AEAD.
     pub cipher: Cipher,
-    /// Accepted kinds of frames: bit n stands for kind n + 1; see [`Self::takes`].
+    /// Bit n announces frames of kind n + 1. Every member accepts 1 to 4 and 16 to 18.
     pub framing: u16,
     /// The node lists trusted subnets. The addresses for unencrypted VXLAN are exchanged in the
     /// session.
@@ -55,7 +55,6 @@ pub struct Capabilities {
 }
 
 impl Capabilities {
-    /// Accepts only the frames of the first version.
     pub fn new(cipher: Cipher) -> Self {
         Self {
             version: VERSION,
@@ -64,16 +63,6 @@ impl Capabilities {
             plain_vxlan: false,
             esp: false,
             relay: false,
-        }
-    }
-
-    /// Whether the node accepts frames of this kind. Every member accepts those of the first
-    /// version: 1 to 4 and 16 to 18.
-    pub fn takes(&self, kind: u8) -> bool {
-        match kind {
-            1..=4 | 16..=18 => true,
-            5..=15 => self.framing >> (kind - 1) & 1 == 1,
-            _ => false,
         }
     }
 
@@ -264,21 +253,4 @@ pub(super) fn read_answer(
     let plaintext = noise.read(message).map_err(|_| DropReason::BadHandshake)?;
     let payload = wire::decode(&plaintext).map_err(|_| DropReason::BadHandshake)?;
     Ok((index, payload))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn frames_are_sent_only_to_nodes_that_accept_them() {
-        let first = Capabilities::new(Cipher::ChaCha20Poly1305);
-        assert!((1..=4).all(|kind| first.takes(kind)));
-        assert!((5..=15).all(|kind| !first.takes(kind)));
-        let later = Capabilities {
-            framing: 0b1_1111,
-            ..first
-        };
-        assert!(later.takes(5) && !later.takes(6) && !later.takes(19));
-    }
 }

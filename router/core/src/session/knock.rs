@@ -2,8 +2,8 @@
 //!
 //! A *knock* is the first datagram of a handshake alone, a fifth of the bytes. It proves its
 //! sender and can't be replayed. A peer that waits in vain for the key share calls back with a
-//! handshake of its own. Versions 0.3.0 and 0.4.0 don't call back, and some peers don't know the
-//! sender yet, so a complete initiation replaces a knock from time to time.
+//! handshake of its own. Some peers don't know the sender yet, so a
+//! complete initiation replaces a knock from time to time.
 
 use std::time::Duration;
 

@@ -20,7 +20,7 @@ impl Daemon {
         question: Vec<u8>,
     ) -> anyhow::Result<Vec<u8>> {
         let question = serde_json::from_slice(&question)
-            .context("an older weft runs here, which does not know the query")?;
+            .context("the weft on that host does not know the query")?;
 
         match question {
             Question::CheckPath(check) => {

@@ -64,7 +64,7 @@ const DIRECTORY: &str = "proxied";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to accept connections that were redirected before the rules changed.
 const GRACE: Duration = Duration::from_secs(1);
-/// How long to wait for a successor to take over. An older one never does.
+/// How long to wait for a successor to take over.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A container's listener or rules could not be changed.
@@ -403,8 +403,7 @@ impl ProxyListeners {
         })
     }
 
-    /// Waits until a successor has redirected all clients to itself. An older one, which can't, is
-    /// not waited for.
+    /// Waits until a successor has redirected all clients to itself.
     pub(super) async fn wait_for_successor(&self) {
         let end = Instant::now() + SUCCESSOR_TIMEOUT;
         while self.receives_clients() && Instant::now() < end {

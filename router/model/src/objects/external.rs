@@ -163,8 +163,8 @@ impl FromStr for OutsideTarget {
     }
 }
 
-/// Whether the name is in `home.arpa`. Version 0.4.0 can't read targets with such names.
-pub fn is_in_home_zone(name: &Domain) -> bool {
+/// Whether the name is in `home.arpa`.
+fn is_in_home_zone(name: &Domain) -> bool {
     name.as_str().ends_with(HOME_ZONE)
 }
 

@@ -38,9 +38,9 @@ impl Step {
             Self::CreateService(spec) => {
                 client.post(&routes::CREATE_SERVICE, spec)?;
             }
-            Self::UpdateService { old, new } => {
+            Self::UpdateService { new, .. } => {
                 let route = routes::update_service(&new.name);
-                client.put(&route, &explicit(old, new))?;
+                client.put(&route, &explicit(new))?;
             }
             Self::RemoveService(spec) => client.delete(&routes::remove_service(&spec.name))?,
             Self::AddName(spec) => _ = client.post(&routes::ADD_NAME.untyped(), spec)?,
@@ -58,7 +58,7 @@ impl Step {
             Self::RemoveNetwork(name) => Change::RemoveNetwork(name),
             Self::SetMulticast(spec) => Change::SetMulticast(spec),
             Self::CreateService(spec) => Change::CreateService(spec),
-            Self::UpdateService { old, new } => Change::UpdateService(explicit(&old, &new)),
+            Self::UpdateService { new, .. } => Change::UpdateService(explicit(&new)),
             Self::RemoveService(spec) => Change::RemoveService(spec.name),
             Self::AddName(spec) => Change::AddName(spec),
             Self::RemoveName(spec) => Change::RemoveName(spec),
@@ -142,7 +142,7 @@ fn differences(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
 }
 
 /// An update keeps the settings that it omits, so it must state the defaults.
-fn explicit(old: &ServiceSpec, new: &ServiceSpec) -> ServiceSpec {
+fn explicit(new: &ServiceSpec) -> ServiceSpec {
     let mut spec = new.clone();
     spec.description.get_or_insert_default();
     spec.health.get_or_insert(HealthCheck::new(Check::None));
@@ -150,8 +150,6 @@ fn explicit(old: &ServiceSpec, new: &ServiceSpec) -> ServiceSpec {
     spec.proxy_protocol.get_or_insert_default();
     spec.when_unready.get_or_insert_default();
     spec.publish_from.get_or_insert_default();
-    if old.scheduling.is_some() {
-        spec.scheduling.get_or_insert_default();
-    }
+    spec.scheduling.get_or_insert_default();
     spec
 }

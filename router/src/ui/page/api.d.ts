@@ -74,8 +74,7 @@ declare namespace api {
   interface Status {
     name: string;
     warnings: string[];
-    /** The first release does not send this field. */
-    warning_details?: Warning[];
+    warning_details: Warning[];
   }
 
   interface Warning {

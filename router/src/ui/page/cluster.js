@@ -48,7 +48,7 @@ export function read(look, events) {
     .map((endpoint) => container(endpoint, services)).sort(byUrgency);
   return {
     status: look.status,
-    warnings: warnings(look.status),
+    warnings: look.status?.warning_details ?? [],
     hosts: hosts(look, containers, events, rate),
     services,
     containers,
@@ -60,13 +60,6 @@ export function read(look, events) {
 
 /** @type {<T extends { kind: ui.Kind, name: string }>(a: T, b: T) => number} */
 const byUrgency = (a, b) => URGENCY.indexOf(a.kind) - URGENCY.indexOf(b.kind) || inOrder(a.name, b.name);
-
-/** @type {(status?: api.Status) => api.Warning[]} */
-function warnings(status) {
-  const told = status?.warning_details ?? [];
-  // The first release has only texts.
-  return told.length ? told : (status?.warnings ?? []).map((text) => ({ code: text, text }));
-}
 
 /** @type {(look: api.PollReply, containers: ui.Container[], events: api.Event[], rate: Rate) => ui.Host[]} */
 function hosts(look, containers, events, rate) {

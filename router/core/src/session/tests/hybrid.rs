@@ -48,7 +48,7 @@ fn each_rekeying_exchanges_new_key_shares() {
 }
 
 #[test]
-fn sessions_have_sessions_despite_loss_duplicates_and_reordering() {
+fn hosts_have_sessions_despite_loss_duplicates_and_reordering() {
     for seed in 0..20 {
         let mut net = Net::new(2, seed);
         net.loss_percent = 20;

@@ -206,7 +206,7 @@ impl Worker {
 
     /// Makes containers send one segment on each connection with hosts that were down. The other
     /// end resets a connection that it no longer has: its host may have rebooted, or may have ended
-    /// the connection without notifying this end, as weft 0.4.0 does.
+    /// the connection without notifying this end.
     fn probe_after_returns(&mut self) {
         let hosts = self.returns.take_due(Instant::now());
         if hosts.is_empty() {

@@ -131,7 +131,7 @@ impl Switches {
             last = now;
 
             if stopped.recv_timeout(gro.interval()) != Err(RecvTimeoutError::Timeout) {
-                // A successor before 0.6.0 would leave the timers on.
+                // No daemon may follow that would switch the timers off.
                 for change in gro.finish() {
                     self.apply(&change);
                 }
