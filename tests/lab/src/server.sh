@@ -20,6 +20,8 @@ if [ ! -e etc/weft-lab ]; then
         [ ! -e "lib/systemd/system/$unit.service" ] ||
             ln -s "/lib/systemd/system/$unit.service" etc/systemd/system/multi-user.target.wants/
     done
+    # The tools of this machine's user would start at each login, and take most of its time.
+    rm -f root/.bashrc root/.bash_profile root/.profile
     # Nobody looks for a manual there, and each package that brings one would have all of them read.
     rm -f var/lib/man-db/auto-update
     tr -d - </proc/sys/kernel/random/uuid >etc/machine-id
