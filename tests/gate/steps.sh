@@ -38,10 +38,18 @@ venv=$target/tools/python
 # Number of scenarios that run in parallel.
 lab_threads=${WEFT_LAB_THREADS:-6}
 
-# Prints the arguments that leave out the tests of slow.txt, one per line.
-skip_slow() {
-    [[ -z $mode ]] && ((${#filters[@]} == 0)) || return 0
-    sed -n 's/^[a-z]/--skip=&/p' tests/gate/slow.txt
+# Prints the tests that this run leaves to `long`, one per line.
+costly_tests() {
+    [[ -z $mode && -z ${COSTS:-} ]] && ((${#filters[@]} == 0)) || return 0
+    sed '/^#/d' tests/gate/costly.txt
+}
+
+# Runs `cargo test` with these arguments, for the tests that this run selects.
+selected_tests() {
+    local flags=("${filters[@]}")
+    packaging/need "${compiler_packages[@]}" || return
+    ((${#filters[@]})) || mapfile -t flags < <(echo --exact && echo "--skip=$first_seeds" && costly_tests | sed 's/^/--skip=/')
+    cargo test "${workspace[@]}" ${COSTS:+--config "target.'cfg(all())'.runner = '$PWD/tests/gate/each'"} "$@" -- "${flags[@]}"
 }
 
 step_fmt() { cargo fmt --all --check; }
@@ -80,20 +88,11 @@ step_build() {
 step_download() { packaging/need "${lab_packages[@]}" "${engine_packages[@]}" && tests/engines bookworm; }
 
 step_units() {
-    local slow
-    mapfile -t slow < <(skip_slow)
-    packaging/need "${compiler_packages[@]}" || return
-    cargo test "${workspace[@]}" --no-fail-fast -- "${slow[@]}" "${filters[@]}" || return
+    selected_tests --no-fail-fast || return
     ((${#filters[@]})) || cargo test "${workspace[@]}" --test sim -- --exact "$first_seeds"
 }
 
-step_simulator() {
-    local flags
-    mapfile -t flags < <(skip_slow)
-    ((${#filters[@]})) || flags+=(--skip "$first_seeds")
-    packaging/need "${compiler_packages[@]}" || return
-    cargo test "${workspace[@]}" --test sim -- "${flags[@]}" "${filters[@]}"
-}
+step_simulator() { selected_tests --test sim; }
 
 # Runs the tests that need root but no daemon. Those that use private items are ignored tests of their crates.
 step_kernel() {
@@ -116,12 +115,11 @@ step_features() {
 }
 
 step_lab() {
-    local slow
-    mapfile -t slow < <(skip_slow)
-    [[ -z $mode ]] || slow=(--include-ignored --skip ::measure_)
+    local flags=()
+    [[ -z $mode ]] || flags=(--include-ignored --skip ::measure_)
     needs_root && packaging/need "${lab_packages[@]}" || return
     if [[ ${WEFT_LAB_PROFILE:-} =~ systemd|podman ]]; then engines_of bookworm || return; fi
-    scenarios '' --test-threads "$lab_threads" "${separate_topics[@]/#/--skip=}" "${slow[@]}"
+    scenarios '' --test-threads "$lab_threads" "${separate_topics[@]/#/--skip=}" "${flags[@]}"
 }
 
 step_engines() {
@@ -130,9 +128,8 @@ step_engines() {
     for suite in ${WEFT_ENGINES:-${suites[*]}}; do
         echo "round: WEFT_ENGINES=$suite"
         engines_of "$suite" || return
-        mapfile -t flags < <(skip_slow)
         # Each engine is a program of a hundred megabytes that waits for the disk.
-        flags+=(--test-threads 2 --skip packages::)
+        flags=(--test-threads 2 --skip packages::)
         [[ -z $mode ]] || flags+=(--include-ignored)
         [[ -z $mode || $suite == sid || -n ${WEFT_ENGINES:-} ]] || flags+=("${versionless_topics[@]/#/--skip=}")
         # Podman supports external network drivers since 4.5.
@@ -142,6 +139,17 @@ step_engines() {
         WEFT_ENGINES=$suite scenarios engines:: "${flags[@]}" || code=1
     done
     return "$code"
+}
+
+# Measures the CPU time of each test, and writes tests/gate/costly.txt again. With filters, the other tests keep their places.
+step_costs() {
+    local step
+    [[ -z $mode ]] || { echo "run this step without long" && return 1; }
+    packaging/need perf:linux-perf || return
+    export COSTS=$work/costs
+    ((${#filters[@]} == 0)) || sed '/^#/d; s/^/999 /' tests/gate/costly.txt >"$COSTS"
+    for step in units simulator lab engines; do "step_$step" || return; done
+    tests/gate/costly "$COSTS" >"$work/costly" && cp "$work/costly" tests/gate/costly.txt
 }
 
 # Runs the scenarios of Compose projects with a newer Compose than Debian has.
@@ -364,12 +372,18 @@ built() {
 
 # Runs the scenarios of the topics in $1, or those that the user selected. Other arguments are for the test program.
 scenarios() {
-    local program topics before code=0
+    local program topics names before code=0
     program=$(built scenarios) || return
     read -rd '' -a topics <<<"$1"
     ((${#filters[@]} == 0)) || topics=("${filters[@]}")
     before=$(leftovers)
-    "$program" "${@:2}" "${topics[@]}" || code=1
+    if [[ -n ${COSTS:-} ]]; then
+        tests/gate/each "$program" "${@:2}" "${topics[@]}" || code=1
+    else
+        mapfile -t names < <("$program" --list "${@:2}" "${topics[@]}" | sed -n 's/: test$//p' | grep -vxFf <(costly_tests))
+        # An empty list would select all tests.
+        "$program" "${@:2}" --exact '' "${names[@]}" || code=1
+    fi
     nothing_left "$before" && return "$code"
 }
 

@@ -21,7 +21,7 @@ macro_rules! rows {
 }
 
 rows! {
-    /// `tests/run` includes the rows that are not in `slow.txt`.
+    /// `tests/run` includes the cheaper one of these rows.
     outage_with_a_policy: Outage(5), Server, Policy;
     outage_with_vxlan: Outage(5), Client, Vxlan;
 }
