@@ -91,9 +91,7 @@ pub(super) fn up(args: UpArgs, environment: Environment) -> anyhow::Result<ExitC
             return Ok(ExitCode::SUCCESS);
         }
         if args.take_over || (by_service && !is_in_foreground(&client)?) {
-            if let Some(why) = succession::obstacle(&status.version, &status.held_back_by) {
-                bail!(why);
-            }
+            check_succession(&status)?;
             config.take_over = true;
             return run_in_foreground(config, json);
         }
@@ -344,6 +342,14 @@ pub(super) fn restart(args: &RestartArgs, environment: &Environment) -> anyhow::
     Ok(())
 }
 
+/// Fails if this program would be cut off from members that the running daemon works with.
+fn check_succession(status: &Status) -> anyhow::Result<()> {
+    match succession::obstacle(&status.version, &status.held_back_by) {
+        Some(why) => bail!("the running daemon continues, because {why}"),
+        None => Ok(()),
+    }
+}
+
 /// Fails if only the program or user that started the daemon can restart it.
 pub(super) fn check_replaceable(current: &Options, status: &Status) -> anyhow::Result<()> {
     if current.foreground && !service::runs(status.pid) {
@@ -363,9 +369,7 @@ pub(super) fn check_restart(next: &UpConfig, status: &Status) -> anyhow::Result<
         return Ok(());
     }
 
-    if let Some(why) = succession::obstacle(&status.version, &status.held_back_by) {
-        bail!("the running daemon continues, because {why}");
-    }
+    check_succession(status)?;
     for warning in &status.warning_details {
         match warning.code.as_str() {
             // The daemon could neither end nor start.
@@ -422,6 +426,11 @@ pub(super) fn replace_daemon(
 }
 
 fn hand_over(client: &Client, mut config: UpConfig) -> anyhow::Result<Summary> {
+    // A restart must work also if the daemon is too damaged to answer.
+    if let Ok(status) = client.get(&routes::STATUS) {
+        check_succession(&status)?;
+    }
+
     config.take_over = true;
     match service::start_in_background(&config) {
         Ok(summary) => Ok(summary),

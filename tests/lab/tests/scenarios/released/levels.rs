@@ -202,7 +202,8 @@ fn host_that_moves_to_another_cluster_leaves_its_level_behind() {
     let apply = |rules: &str| new.weft_with(&words("policy apply -"), rules.as_bytes());
     apply(&many_rules()).ok();
     assert_eq!(new.status()["converted"], true);
-    apply("# no rules\n").ok();
+    apply("allow web db\n").ok();
+    new.weft(&words("policy rm web db")).ok();
 
     new.join(old);
     lab.wait_members(&hosts);
