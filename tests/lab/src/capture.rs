@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use crate::command::Spawned;
+use crate::command::{Spawned, becomes_true};
 use crate::netns::Netns;
 
 /// A running `tcpdump`.
@@ -70,6 +70,13 @@ impl Capture {
 
     /// Stops capturing.
     pub fn stop(mut self) -> Vec<Frame> {
+        // At the signal, tcpdump drops the frames that it has not read. It sleeps only if there are
+        // none, which a flood can prevent.
+        let status = format!("/proc/{}/status", self.tcpdump.pid());
+        becomes_true(Duration::from_secs(10), || {
+            std::fs::read_to_string(&status).is_ok_and(|text| text.contains("State:\tS"))
+        });
+
         self.tcpdump.signal(Signal::SIGINT);
         self.tcpdump.wait(Duration::from_secs(10));
         self.frames()
