@@ -9,7 +9,7 @@
 //!
 //! Both fragments share a table with the base filter. So all chains, maps and sets here begin with
 //! `lb_`, except [`PUBLISHED4`], [`PUBLISHED6`] and [`PUBLISHED_RANGES`], which the base filter
-//! refers to. Relayed IPv6 clients continue in its chain `base_relayed`. The rules only contain
+//! refers to. Its chain `base_judge` holds back new connections. The rules only contain
 //! numbers and addresses, never names chosen by users.
 
 #![forbid(unsafe_code)]

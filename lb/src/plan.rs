@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Instant;
 
-use weft_model::host::{LocalFacts, Publishing};
+use weft_model::host::{Bypass, LocalFacts, Publishing};
 use weft_model::nftables::Family;
 use weft_model::objects::{
     ForwardedPorts, Liveness, Published, PublishedAt, Service, ServiceKey, Span,
@@ -49,9 +49,8 @@ pub struct LbPlan {
     /// if the scheduler selects one of them.
     pub direct: BTreeSet<Frontend>,
     pub publishing: Publishing,
-    /// Published ports whose IPv6 clients the daemon relays. The caller sets them, because they
-    /// depend on the host's firewall. An empty set keeps the rules that open connections need.
-    pub relayed_ipv6: Option<BTreeSet<Span>>,
+    /// See [`Publishing::bypassing`].
+    pub bypassing: BTreeMap<Published, Bypass>,
     pub host_addrs: BTreeSet<IpAddr>,
     /// Addresses of this host's containers.
     pub local: BTreeSet<Ipv4Addr>,
@@ -136,7 +135,7 @@ pub fn next_plan(view: &View, local: &LocalFacts, last: Option<PreviousPlan>) ->
         ipv6: local.ipv6,
         peers: peers(view),
         vxlan: vxlan(view),
-        direct: if local.forwards_directly && !local.publishing.relayed {
+        direct: if local.forwards_directly {
             direct(&services, &published, &here)
         } else {
             BTreeSet::new()
@@ -150,7 +149,7 @@ pub fn next_plan(view: &View, local: &LocalFacts, last: Option<PreviousPlan>) ->
         published,
         exceptions: exceptions(&table),
         publishing: local.publishing.clone(),
-        relayed_ipv6: last.and_then(|last| last.plan.relayed_ipv6.clone()),
+        bypassing: local.publishing.bypassing(&table),
         host_addrs: host_addrs(view, local),
         local: here,
         second_addresses: local.second_addresses.clone(),
@@ -207,8 +206,7 @@ impl LbPlan {
     }
 
     /// Whether the frontend is in [`Self::direct`] for this IP version. If the host takes the turns
-    /// of its own backends, the VIP must skip them. It can't for IPv6, because relayed clients look
-    /// the same there, and have not passed the host's rule.
+    /// of its own backends, the VIP must skip them. It does so only for IPv4.
     pub(crate) fn is_direct(&self, at: &Frontend, family: Family) -> bool {
         self.direct.contains(at)
             && (family == Family::V4 || self.services[at].schedule.pick != Pick::InTurn)

@@ -5,7 +5,6 @@ mod affinity;
 pub(crate) mod counters;
 pub(crate) mod host;
 pub(crate) mod netns;
-mod relay;
 pub(crate) mod retry;
 mod slots;
 mod sources;

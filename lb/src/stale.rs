@@ -151,14 +151,6 @@ impl<'a> CurrentRules<'a> {
             return container.is_some_and(|ip| self.ends_connection(flow, ip));
         }
 
-        let mut relayed = self.plan.relayed_ipv6.iter().flatten();
-        let is_relayed = flow.to.is_ipv6()
-            && flow.translated_to == flow.to
-            && relayed.any(|ports| ports.has(flow.proto, flow.to.port()));
-        if is_relayed {
-            return false;
-        }
-
         match self.published(flow.proto, flow.to) {
             Some((vip, port)) => translated_to != Some(vip) || flow.translated_to.port() != port,
             None => translated_to.is_some_and(|ip| self.is_virtual(ip)),

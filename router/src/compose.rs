@@ -70,6 +70,9 @@ pub(crate) struct ComposeArgs {
     /// Also move containers of other projects that are in this project's networks
     #[arg(long)]
     move_all: bool,
+    /// Move containers from bridges even if this host's firewall then closes their ports
+    #[arg(long)]
+    close_ports: bool,
     /// Arguments for Docker Compose
     #[arg(
         required = true,

@@ -1,7 +1,6 @@
 //! `weft doctor`: checks whether weft can work on this host, and whether it does.
 
 mod here;
-mod published;
 mod running;
 mod warning;
 
@@ -13,7 +12,7 @@ use weft_client::{Client, ClientError, routes};
 use weft_host::config::{FileConfig, Options, UpConfig, kernel_hostname};
 use weft_host::warning::to_warning;
 use weft_model::control::{PeerRow, Severity, Status, Warning};
-use weft_model::objects::{NodeRow, ServiceSpec};
+use weft_model::objects::NodeRow;
 use weft_model::ports::rows::PortList;
 use weft_model::warning::ClusterWarning;
 
@@ -69,11 +68,7 @@ pub(crate) fn examine(config: Option<&Path>, requested: Options) -> Diagnosis {
                 .iter()
                 .filter_map(ClusterWarning::packet_loss);
             findings.extend(lossy.map(|warning| to_warning(&warning)));
-            notes.extend(
-                published::past_firewall(published::open_here(answers.ports))
-                    .iter()
-                    .map(DoctorWarning::to_warning),
-            );
+            notes.extend(running::restricted_ports(&answers.ports));
             notes.extend(answers.firewall);
             notes.extend(answers.shared_names);
             if let Some(only) = NodeRow::only_administrator(&answers.nodes) {
@@ -132,12 +127,6 @@ fn ask(config: &UpConfig) -> Result<Answers, ClientError> {
         firewall: client.get(&routes::FIREWALL)?,
         shared_names: client.get(&routes::SHARED_NAMES)?,
     })
-}
-
-/// Returns notes on a service that was just created or changed, one line each.
-pub(crate) fn notes_on(service: &ServiceSpec) -> Vec<String> {
-    let found = published::past_firewall(published::of_service(service));
-    found.iter().map(DoctorWarning::to_string).collect()
 }
 
 /// Formats a diagnosis as text, one paragraph for each finding.

@@ -10,6 +10,7 @@
 )]
 
 mod cli;
+mod closed_ports;
 mod compose;
 mod consent;
 mod demo;

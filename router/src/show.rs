@@ -25,7 +25,7 @@ use weft_model::{Label, command};
 
 pub(crate) use colour::has_colours;
 pub(crate) use output::line;
-pub(crate) use ports::ports;
+pub(crate) use ports::{exceptions, ports};
 pub(crate) use services::{drained, service, services};
 pub(crate) use table::{screen, table};
 

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use weft_model::Proto;
-use weft_model::layout::HOST_VETH;
+use weft_model::layout::{ADMITTED, HOST_VETH};
 use weft_model::nftables::{Family, Policy, SetKind, Table, anonymous};
 use weft_model::objects::Published;
 use weft_model::rules;
 
 use super::{
-    chain_suffix, counters, dnat_rules, families, relay, retry, skip_exceptions, slots, sources,
-    to_ports, turns,
+    chain_suffix, counters, dnat_rules, families, retry, skip_exceptions, slots, sources, to_ports,
+    turns,
 };
 use crate::frontend::Frontend;
 use crate::plan::LbPlan;
@@ -24,11 +24,6 @@ pub fn host_fragment(plan: &LbPlan) -> Table {
     let mut table = Table::default();
     let elsewhere: Vec<String> = plan.publishing.at.iter().flat_map(elsewhere).collect();
     sources::on_host(plan, &elsewhere, &mut table);
-
-    if plan.publishing.relayed {
-        relay::mark_replies(&mut table);
-        return table;
-    }
 
     let mut rules = rules![
         // For containers, weft's namespace has already translated the address.
@@ -48,7 +43,9 @@ pub fn host_fragment(plan: &LbPlan) -> Table {
     }
     rules.extend_from_slice(&elsewhere);
     rules.extend(skip_exceptions(plan));
-    rules.extend(relay::ipv6_clients(plan, &elsewhere, &mut table));
+    if plan.publishing.respects_firewall {
+        rules.push(format!("meta priority != {ADMITTED:#x} jump base_judge"));
+    }
     published(plan, &mut table, &mut rules);
     retry::on_host(plan, &mut table);
     counters::on_host(plan, &mut table);

@@ -140,6 +140,15 @@ impl Client {
         self.call(Method::POST, &route.path, body)
     }
 
+    pub fn post_within<B: Serialize, T: DeserializeOwned>(
+        &self,
+        timeout: Duration,
+        route: &Post<B, T>,
+        body: &B,
+    ) -> Result<T, ClientError> {
+        self.call_within(timeout, Method::POST, &route.path, encode(body))
+    }
+
     /// POST with a timeout that is extended by `longer`.
     pub fn post_for<B: Serialize, T: DeserializeOwned>(
         &self,
@@ -147,12 +156,7 @@ impl Client {
         route: &Post<B, T>,
         body: &B,
     ) -> Result<T, ClientError> {
-        self.call_within(
-            WRITE_TIMEOUT + longer,
-            Method::POST,
-            &route.path,
-            encode(body),
-        )
+        self.post_within(WRITE_TIMEOUT + longer, route, body)
     }
 
     pub fn put<B: Serialize, T: DeserializeOwned>(

@@ -25,6 +25,7 @@ use weft_model::diagnostics::{Why, WhyRequest};
 use weft_model::events::{Events, EventsRequest};
 use weft_model::flows::FlowRow;
 use weft_model::multicast::MulticastView;
+use weft_model::objects::Span;
 use weft_model::objects::{
     AttachRequest, Attached, BoundName, CheckRequest, ConnectionReport, DetachRequest, Detached,
     DrainRequest, Drained, EndpointRow, Explanation, ExternalAttached, ExternalRequest,
@@ -32,6 +33,8 @@ use weft_model::objects::{
     PolicyChanges, PolicyView, PortReservation, Rekeying, ReleaseRequest, RemoveRequest, Removed,
     RevokeRequest, Revoked, Rule, RuleRow, ServiceRow, ServiceSpec, Suggestions,
 };
+use weft_model::ports::exceptions::{Exception, ExceptionRequest};
+use weft_model::ports::firewall::{FirewallQuery, Restrictions};
 use weft_model::ports::rows::PortList;
 use weft_model::ports::{Exposure, ExposureRequest};
 use weft_model::tap::{Tap, TapRequest};
@@ -101,6 +104,10 @@ routes! {
     PORTS: Get<PortList> = "/v1/ports";
     LOCAL_PORTS: Get<PortList> = "/v1/ports/local";
     EXPOSURE: Post<ExposureRequest, Vec<Exposure>> = "/v1/ports/exposure";
+    RESTRICTIONS: Post<FirewallQuery, Restrictions> = "/v1/ports/restrictions";
+    EXCEPTIONS: Get<Vec<Exception>> = "/v1/ports/exceptions";
+    DECIDE_EXCEPTION: Post<ExceptionRequest, Vec<Exception>> = "/v1/ports/exceptions/decide";
+    PORT_READY: Post<Span, Readiness> = "/v1/ports/ready";
     RELEASE_PORT: Post<ReleaseRequest, Vec<PortReservation>> = "/v1/ports/release";
     OBJECTS: Get<Objects> = "/v1/objects";
     CHECK_CHANGES: Post<Vec<Change>, Option<Refusal>> = "/v1/objects/check";

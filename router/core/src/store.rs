@@ -16,6 +16,7 @@
 //! | 11 | name of a Compose project | the networks that this host keeps on weft for it | daemon |
 //! | 12 | id of a running container | the names that its project has had | daemon |
 //! | 13 | none | the containers that are stopped while their project moves | daemon |
+//! | 16 | none | the ports that bypass the host's firewall | daemon |
 //!
 //! Table 4 also has the format of the whole store: two bytes, big endian, followed by the version of
 //! weft that wrote it. A store without that row has format 1. The format rises by one with each
@@ -24,7 +25,9 @@
 
 use std::collections::BTreeMap;
 
-use weft_model::objects::Level;
+use weft_model::objects::{Kind, Level, Object};
+
+use crate::record::Record;
 
 const FORMAT_ROW: &[u8] = b"format";
 /// Difference between a level and its format.
@@ -68,6 +71,8 @@ pub enum Table {
     PortScopes = 14,
     /// This host's copies of the services of each Compose project, and those that its clients use.
     Homes = 15,
+    /// One row with the ports that bypass the host's firewall.
+    PortExceptions = 16,
 }
 
 impl Table {
@@ -151,6 +156,16 @@ impl Stored {
                 Level(format.saturating_add(LEVEL_OF_FORMAT_0)).max(Level::PREVIOUS)
             }
             _ => Level::PREVIOUS,
+        }
+    }
+
+    /// Returns the level of the release that has run last. `None` for a new node.
+    pub fn own_level(&self) -> Option<Level> {
+        let mut records = self.rows(Table::OwnRecords);
+        let (_, bytes) = records.find(|(key, _)| key.first() == Some(&Kind::NODE_INFO.0))?;
+        match Record::parse(bytes).ok()?.object()? {
+            (Object::NodeInfo(info), _) => Some(info.level()),
+            _ => None,
         }
     }
 

@@ -155,6 +155,13 @@ impl Options {
         }
         .over(&file.options);
 
+        if options.respect_firewall && options.no_respect_firewall {
+            bail!(
+                "the options both respect and bypass the firewall; give only one of \
+                 --respect-firewall, --no-respect-firewall and WEFT_RESPECT_FIREWALL"
+            );
+        }
+
         let port = *options.port.get_or_insert(DEFAULT_PORT);
         if port == 0 {
             bail!("the port must be from 1 to 65535");

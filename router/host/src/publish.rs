@@ -3,6 +3,9 @@
 
 pub mod admission;
 mod connections;
+mod datagrams;
+mod exceptions;
+mod firewall;
 mod list;
 mod placeholders;
 mod programs;
@@ -13,7 +16,7 @@ pub mod relays;
 mod runtime_ports;
 mod server;
 mod sockets;
-pub(crate) mod transparent;
+mod targets;
 mod vacancy;
 mod warnings;
 
@@ -32,6 +35,7 @@ use crate::containers::Containers;
 use crate::core_thread::Core;
 use crate::error::ApiError;
 use crate::reconcile::thread::Kernel;
+pub use exceptions::ExceptionStore;
 pub use placeholders::called;
 use relays::Relays;
 pub use runtime_ports::RuntimePorts;

@@ -17,7 +17,6 @@ pub(crate) mod namespaces;
 pub mod pace;
 mod published_path;
 mod refusals;
-pub(crate) mod relayed_ports;
 mod routed;
 pub mod thread;
 pub mod unmatched;

@@ -86,6 +86,13 @@ pub enum DaemonWarning {
     },
     /// This node is being drained (`weft node drain`).
     NodeDrained,
+    /// An upgrade has kept a port open past the firewall, and the administrator has not confirmed it.
+    PortException {
+        ports: String,
+        application: String,
+        /// The command that opens the port in the firewall.
+        allow: Option<String>,
+    },
     /// Another node has the same name, as hosts made from one image do.
     NameShared {
         name: NodeName,
@@ -459,6 +466,21 @@ impl Display for DaemonWarning {
                  traffic uses {spare}; check the \
                  provider of the default route (ip route)"
             ),
+            DaemonWarning::PortException {
+                ports,
+                application,
+                allow,
+            } => {
+                write!(
+                    f,
+                    "port {ports} of {application} is open to all IPv4 clients past this host's \
+                     firewall, as it was before the upgrade. To close it: weft port exception rm \
+                     {ports}. To keep it: weft port exception keep {ports}"
+                )?;
+                allow.iter().try_for_each(|allow| {
+                    write!(f, ". To open it in the firewall instead, first run: {allow}")
+                })
+            }
             DaemonWarning::NodeDrained => f.write_str(
                 "this node is drained: services send no new connections to its containers; to \
                  undo this: weft node drain --undo",

@@ -60,20 +60,23 @@
 //! * `base_forward` (forward, filter) lets only published ports and replies into the overlay, and
 //!   keeps traffic for the cluster from leaving by an uplink. It also clamps segment sizes and
 //!   applies the forwarding [`Guard`].
-//! * `base_relayed` (from the balancer's `lb_nat`) applies the firewall's drops for forwarded
-//!   traffic to IPv6 clients that the daemon relays.
+//! * `base_judge` (from the balancer's `lb_nat`) leaves the first packets of published ports to the
+//!   rules for incoming traffic (`filter/first_packet.rs`).
+//! * `base_to_bridge` (from `base_forward`) keeps the cluster from Docker's bridges.
 //! * `base_egress` (postrouting, srcnat) masquerades, and applies the forwarding guard.
 //! * `base_from_cluster` and `base_to_cluster` (from the chains above) drop the ranges that the
 //!   cluster claims ([`weft_model::claims`]) and ignore the rest.
 //!
 //! Every packet of the carriers passes all chains at `prerouting`, `input`, `output` and
-//! `postrouting`. So each hook has at most one chain there, apart from `base_redirects` on hosts
+//! `postrouting`. So this table has at most one chain at each, apart from `base_redirects` on hosts
 //! with kube-proxy and `base_pods_input` on those with isolated pods. Chains of type `nat` only see
 //! the first packet of a connection.
 
+mod bridges;
 mod connection_limit;
 mod ended;
 pub(crate) mod fastpath;
+pub(crate) mod first_packet;
 mod host;
 mod host_firewall;
 mod icmp_errors;

@@ -5,10 +5,15 @@
 //! an accept in one does not end the evaluation of the next. Only some properties of the packet are
 //! known, such as its output device.
 //!
-//! Docker's bridge is the reference: a client that can't reach a port there must not reach weft's.
+//! The kernel itself applies the rules for incoming traffic to published ports
+//! (`filter/first_packet.rs`), so here they are evaluated only for reports and exceptions. For
+//! forwarded traffic, Docker's bridge is the reference: a client that can't reach a port there must
+//! not reach weft's.
 
+pub(crate) mod access;
 pub(crate) mod advice;
-pub(crate) mod bypassed;
+pub(crate) mod bridges;
+mod bypassed;
 pub(crate) mod diagnosis;
 mod evaluate;
 mod matching;
@@ -18,7 +23,6 @@ pub(crate) mod packet;
 mod possible;
 pub(crate) mod published;
 pub(crate) mod ranges;
-pub(crate) mod relaying;
 pub(crate) mod saved;
 mod shared_chains;
 pub(crate) mod table;
@@ -31,7 +35,7 @@ use self::table::Base;
 
 /// Comment that marks weft's own rules in other programs' chains.
 pub(crate) const RULE_COMMENT: &str = "weft";
-/// Most ranges of addresses that weft reads and copies, if the kernel can apply the list instead.
+/// Most ranges of addresses that weft reads from one list of clients.
 pub(crate) const MAX_LIST: usize = 1024;
 /// Bytes of a device name in a register.
 const IFNAMSIZ: usize = 16;
@@ -47,17 +51,6 @@ pub(crate) struct Chains {
     /// Sets whose elements can differ from `sets`: they are too long, they change without a
     /// transaction, or they have a catch-all element.
     pub(crate) inexact: BTreeSet<String>,
-    /// Sets that rules look up only with the IPv6 source address.
-    pub(crate) client_lists: BTreeSet<String>,
-}
-
-impl Chains {
-    /// Whether a list of clients was left out because of its length.
-    pub(crate) fn lacks_list(&self) -> bool {
-        self.client_lists
-            .iter()
-            .any(|list| !self.sets.contains_key(list))
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -133,6 +126,13 @@ impl Expression {
         }
     }
 
+    /// Matches iptables' `--dst-type`. `has_local`: the types include `LOCAL`. Only packets to the
+    /// host's own addresses have a known type.
+    pub(crate) fn destination_types(has_local: bool, is_negated: bool) -> [Self; 2] {
+        let local = packet::TYPE_LOCAL.to_ne_bytes().to_vec();
+        Self::equals(Field::DestinationType, local, has_local == is_negated)
+    }
+
     /// Matches inclusive ranges of ports.
     pub(crate) fn ports(field: Field, ports: &[(u16, u16)], is_negated: bool) -> Self {
         let ranges = ports.iter().map(|(first, last)| {
@@ -197,6 +197,8 @@ pub(crate) enum Field {
     },
     Source,
     Destination,
+    /// `RTN_LOCAL` or another type of the destination address.
+    DestinationType,
     Protocol,
     Port,
     /// Destination port before any translation.

@@ -18,6 +18,7 @@
 //! netns.ensure_host_veth(&host)         weft0 <-> wh0
 //! netns.reconcile(&plan_netns(&view, &local))
 //! host.guard(..)                        devices from which the host must not forward
+//! first_packet_loop.reconcile(..)       before the rules that depend on it
 //! rules.reconcile(Where::Host(&host), [&host_filter(..), lb])
 //! host.reconcile(&plan_host(..), ..)    after the host's filter
 //! rules.reconcile(Where::Netns(&netns), [&netns_filter(..), lb])   before containers can send
@@ -53,7 +54,8 @@ pub use esp::{EspPlan, InstalledEspKeys, plan_esp};
 pub use filter::Guard;
 pub use filter::fastpath::{Backend, FastMemory, FastPath, plan_fast_path};
 pub use filter::vxlan::CarrierTraffic;
-pub use firewall::needs::{Forwarded, RelaySocket};
+pub use firewall::access::Firewall;
+pub use firewall::needs::{Forwarded, Input};
 pub use linux::carriers::esp::esp_available;
 pub use linux::carriers::esp_port::EspPort;
 pub use linux::carriers::udp_route::UdpRoute;
@@ -70,6 +72,7 @@ pub use linux::container::veth::{AttachedVeth, VethSpec};
 pub use linux::fast::fastpath::FastTable;
 pub use linux::fast::gro::GroThread;
 pub use linux::fast::published::{PublishedPath, PublishedPorts};
+pub use linux::machine::first_packet::FirstPacketLoop;
 pub use linux::machine::forwarding::HostState;
 pub use linux::machine::host::{Host, HostReport};
 pub use linux::machine::preflight::{Missing, bpf_error, preflight};
@@ -102,4 +105,4 @@ pub use linux::tables::services::ServiceTable;
 pub use linux::watch::{KernelEvent, Watch, watch};
 pub use plan::container_routes::RoutedBy;
 pub use plan::{HostPlan, NetnsPlan, plan_host, plan_netns, veth_name};
-pub use warning::{Advice, Hindrance, KernelWarning, Part, Refused};
+pub use warning::{Advice, KernelWarning, Part, Refused};

@@ -2,7 +2,7 @@
 //! this host's state. Pure.
 
 pub(crate) mod container_routes;
-mod host;
+pub(crate) mod host;
 pub(crate) mod uplinks;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use ipnet::IpNet;
 use serde::Serialize;
 use weft_model::control::SubjectKind;
-use weft_model::layout::HOST_VETH;
+use weft_model::layout::{HOST_VETH, LOOP_VETH};
 use weft_model::objects::Span;
 use weft_model::shell::ShellCommand;
 use weft_model::warning::{Class, Classified};
@@ -51,7 +51,7 @@ pub enum KernelWarning {
         #[serde(flatten)]
         advice: Advice,
     },
-    /// The host's firewall drops the clients of a published port, except those that it lists.
+    /// The rules for forwarded traffic drop the clients of a published port, except those that it lists.
     PublishedPortDropped {
         proto: Proto,
         port: u16,
@@ -67,14 +67,14 @@ pub enum KernelWarning {
         #[serde(flatten)]
         advice: Advice,
     },
-    /// Neither weft nor the kernel can apply a rule for incoming traffic to these IPv6 clients.
-    InputRuleSkipped {
-        chain: String,
-        ports: String,
-        why: Hindrance,
+    /// The rules for outgoing traffic drop the first packets of published ports, which the host sends
+    /// to itself, and weft can't add a rule.
+    LoopDropped {
+        #[serde(flatten)]
+        advice: Advice,
     },
-    /// The daemon relays these IPv6 clients, so that the kernel applies the chain to them.
-    Ipv6ClientsRelayed { chain: String, ports: String },
+    /// The kernel can't apply the rules for incoming traffic to published ports, so these are closed.
+    FirewallUnsupported { why: String },
     /// A drop names one of Docker's bridges or its addresses, so it misses weft's published ports.
     BridgeRuleSkipped { chain: String, bridge: String },
     /// A drop names a port that forwarded packets don't have, and weft can't apply it either.
@@ -121,31 +121,6 @@ pub enum KernelWarning {
         ip: Ipv4Addr,
         why: String,
     },
-}
-
-/// Why the daemon can't relay the IPv6 clients of a published port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Hindrance {
-    NoListener,
-    BridgedUplink,
-    ForwardRule,
-    RelayDropped,
-    Kernel,
-    ProbeFailed,
-}
-
-impl fmt::Display for Hindrance {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NoListener => "it binds no UDP ranges, and no ports that podman may need",
-            Self::BridgedUplink => "the uplink is a bridge, and it does not bind these ports",
-            Self::ForwardRule => "they could then bypass a rule for forwarded traffic",
-            Self::RelayDropped => "the firewall can drop its connections to the cluster",
-            Self::Kernel => "the kernel lacks nft_socket or nft_tproxy",
-            Self::ProbeFailed => "its test of the kernel failed (see its log)",
-        })
-    }
 }
 
 /// A change that the kernel refused.
@@ -256,6 +231,8 @@ impl Classified for KernelWarning {
             } => Class::ERROR.about(SubjectKind::Rule, rule),
             Self::ForwardsDropped { rule: None, .. }
             | Self::LanDropped { .. }
+            | Self::LoopDropped { .. }
+            | Self::FirewallUnsupported { .. }
             | Self::OutputDropped { .. } => Class::ERROR,
             Self::TooManyConnections { container, .. }
             | Self::ContainerUnlimited { container, .. } => {
@@ -269,9 +246,7 @@ impl Classified for KernelWarning {
             Self::PlainVxlanUnused { .. } | Self::FirewalldActive | Self::LegacyIptables { .. } => {
                 Class::WARNING
             }
-            Self::InputRuleSkipped { .. }
-            | Self::Ipv6ClientsRelayed { .. }
-            | Self::BridgeRuleSkipped { .. } => Class::NOTE,
+            Self::BridgeRuleSkipped { .. } => Class::NOTE,
             Self::KernelRefuses(_) => Class::ERROR,
             Self::NetworkHidden(overlap) => match &overlap.network {
                 Some(network) => Class::WARNING.about(SubjectKind::Network, network),
@@ -282,7 +257,7 @@ impl Classified for KernelWarning {
 
     fn remedy(&self) -> Option<ShellCommand> {
         match self {
-            KernelWarning::FirewalldActive => Some(trusting()),
+            KernelWarning::FirewalldActive => Some(trusting(HOST_VETH)),
             KernelWarning::NetworkHidden(clash) => clash.remedy(),
             KernelWarning::ForwardsDropped { chain, rule } => {
                 rule.map(|handle| deleting(chain, handle))
@@ -292,10 +267,10 @@ impl Classified for KernelWarning {
     }
 }
 
-pub(crate) fn trusting() -> ShellCommand {
+pub(crate) fn trusting(device: &str) -> ShellCommand {
     command!(
         "firewall-cmd --permanent --zone=trusted --add-interface={}",
-        HOST_VETH
+        device
     )
     .and(command!("firewall-cmd --reload"))
 }
@@ -324,6 +299,7 @@ impl KernelWarning {
             | Self::LanDropped { advice, .. }
             | Self::TunnelDropped { advice, .. }
             | Self::LegacyIptables { advice, .. }
+            | Self::LoopDropped { advice }
             | Self::OutputDropped { advice } => Some(advice),
             _ => None,
         }
@@ -348,7 +324,7 @@ impl KernelWarning {
             KernelWarning::FirewalldActive => write!(
                 f,
                 "firewalld is active: published ports and outgoing traffic of containers need `{}`",
-                trusting()
+                trusting(HOST_VETH)
             ),
             KernelWarning::ForwardsDropped { chain, rule } => {
                 write!(
@@ -397,17 +373,17 @@ impl KernelWarning {
                     last: *last_port
                 }
             ),
-            KernelWarning::InputRuleSkipped { chain, ports, why } => write!(
+            KernelWarning::LoopDropped { .. } => write!(
                 f,
-                "weft can't evaluate a rule in chain {chain}, so it may admit or drop the wrong \
-                 IPv6 clients of {ports}; the daemon can't relay these clients, because {why}; \
-                 accept the ports before that rule, and restrict their forwarded traffic instead"
+                "published ports are closed, because the host's firewall drops outgoing traffic to \
+                 {LOOP_VETH}, which carries the connections that it has accepted"
             ),
-            KernelWarning::Ipv6ClientsRelayed { chain, ports } => write!(
+            KernelWarning::FirewallUnsupported { why } => write!(
                 f,
-                "IPv6 clients of {ports} pass through the daemon, which is slower, because only \
-                 the kernel can apply a rule or a long list in chain {chain}; their connections \
-                 end when the daemon stops, or restarts under systemd"
+                "published ports are closed, because weft can't let the host's firewall decide \
+                 about them: {why}. The kernel needs the modules nft_dup_ipv4, nft_dup_ipv6, \
+                 sch_ingress, cls_u32 and act_mirred. To open the ports past the firewall: weft \
+                 config set respect-firewall false"
             ),
             KernelWarning::BridgeRuleSkipped { chain, bridge } => write!(
                 f,

@@ -405,6 +405,9 @@ pub struct Readiness {
 }
 
 impl Readiness {
+    /// Code of an answer that is neither yes nor no.
+    pub const UNKNOWN: &str = "unknown";
+
     pub fn yes() -> Self {
         Self {
             ready: true,
@@ -425,6 +428,9 @@ impl Readiness {
 impl std::fmt::Display for Readiness {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.text {
+            Some(text) if self.code.as_deref() == Some(Self::UNKNOWN) => {
+                write!(f, "unknown: {text}")
+            }
             Some(text) => write!(f, "not ready: {text}"),
             None => f.write_str("ready"),
         }

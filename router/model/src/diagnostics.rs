@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::control::{Subject, Warning};
 use crate::objects::{BackendPorts, Rule};
+use crate::ports::firewall::{FirewallQuery, Place};
 use crate::ports::rows::HostRow;
 use crate::reach::Traffic;
 use crate::wire;
@@ -161,6 +162,14 @@ pub enum Question {
     Ports {
         /// Continue after this row.
         after: Option<Box<HostRow>>,
+    },
+    /// Ports that the firewall of that host restricts. The answer is the next few
+    /// [`Restriction`](crate::ports::firewall::Restriction)s. It needs level 8.
+    Firewall {
+        /// `None` asks about the ports that the host serves.
+        query: Option<FirewallQuery>,
+        /// Continue after this place.
+        after: Option<Place>,
     },
     /// Current traffic of that host's containers, for the map. The host measures it for a while
     /// after each question. The answer is the next few items of its report.

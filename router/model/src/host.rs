@@ -9,6 +9,7 @@ use crate::claims;
 use crate::objects::{ClosedPorts, Limits, OpenPorts, Published};
 use crate::outside::Outside;
 use crate::owner::Via;
+use crate::ports::exceptions::Exception;
 use crate::ports::{self, HostFacts, PortTable, Starts};
 use crate::view::View;
 use crate::{EndpointId, Proto};
@@ -86,9 +87,9 @@ pub struct Publishing {
     pub ports: BTreeSet<Published>,
     /// Addresses of the host at which they are served. `None` for all.
     pub at: Option<BTreeSet<IpAddr>>,
-    /// The daemon relays traffic from outside, so that the host's own firewall applies
-    /// (`--respect-firewall`).
-    pub relayed: bool,
+    /// The host's rules for incoming traffic decide about outside clients.
+    pub respects_firewall: bool,
+    pub exceptions: Vec<Exception>,
     /// Ports that a container runtime binds itself, such as podman, each with the port on which
     /// weft serves the host's own processes instead.
     pub redirected: BTreeMap<Published, u16>,
@@ -99,6 +100,15 @@ pub struct Publishing {
     pub here: BTreeSet<IpAddr>,
 }
 
+/// Why the clients of a published port don't meet the rules for incoming traffic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bypass {
+    /// A pod's `hostPort`.
+    HostPort,
+    /// An [`Exception`], which is only for IPv4.
+    Exception,
+}
+
 impl Publishing {
     /// Returns this host's facts.
     pub fn facts(&self, view: &View) -> HostFacts {
@@ -106,7 +116,6 @@ impl Publishing {
         facts.closed.extend(self.closed.iter().cloned());
         facts.addrs.extend(&self.here);
         facts.starts = self.starts.clone();
-        facts.is_relayed = self.relayed;
         facts
     }
 
@@ -118,6 +127,21 @@ impl Publishing {
             route.take_if(|claim| !self.has_checked(claim.place));
         }
         table
+    }
+
+    /// Returns the served ports whose clients bypass the rules for incoming traffic, each with the
+    /// reason.
+    pub fn bypassing(&self, table: &PortTable<'_>) -> BTreeMap<Published, Bypass> {
+        let mut found = BTreeMap::new();
+        for (place, claim) in table.served() {
+            if claim.by.is_host_port_of_pod() {
+                found.insert(place, Bypass::HostPort);
+            }
+            let parts = self.exceptions.iter();
+            let parts = parts.filter_map(|exception| exception.part_of(place.into(), claim));
+            found.extend(parts.map(|part| (part.at(place.addr), Bypass::Exception)));
+        }
+        found
     }
 
     /// A range stays checked when another container's port cuts it anew.

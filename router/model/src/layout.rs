@@ -15,6 +15,11 @@ pub const HOST_VETH: &str = "weft0";
 pub const LAN_MARKER: &str = "weft-lan";
 /// The other end of that veth, in weft's namespace.
 pub const HOST_VETH_FAR: &str = "wh0";
+/// The host's interface that returns the first packets of published ports to the interfaces at which
+/// they arrived, once the host's firewall has accepted them.
+pub const LOOP_VETH: &str = "weft-loop";
+/// The other end of that veth, in weft's namespace. It only provides the carrier.
+pub const LOOP_VETH_FAR: &str = "wl0";
 /// TAP of the `udp` carrier, in weft's namespace.
 pub const UDP_CARRIER: &str = "wu0";
 /// Device of the `vxlan` carrier for IPv4 underlays, in weft's namespace. Its outer packets use the
@@ -59,13 +64,9 @@ pub const NFT_TABLE: &str = "weft";
 /// Routing table to the cluster on hosts where other routes or rules could catch its range, and the
 /// priority of its ip rule.
 pub const HOST_TABLE: u32 = 6783;
-/// Mark of packets for the daemon's own sockets on hosts where it relays published ports, whatever
-/// the packets' destination is.
-pub const RELAY_MARK: u32 = 0x7700_0000;
-/// Bits of [`RELAY_MARK`].
-pub const RELAY_MARK_MASK: u32 = 0xff00_0000;
-/// Routing table for these packets, and the priority of its ip rule.
-pub const RELAY_TABLE: u32 = 6782;
+/// Packet priority of a first packet that may be translated to a published port. Unlike marks,
+/// priorities mean nothing to other programs' rules and routes, and clients can't set them.
+pub const ADMITTED: u32 = 0x7700_0040;
 
 /// Default gateway of containers in network `default`, on their interfaces in weft's namespace
 /// (link-local, RFC 3927).

@@ -16,8 +16,10 @@
 mod admission;
 mod assign;
 mod claims;
+pub mod exceptions;
 mod exposure;
 mod facts;
+pub mod firewall;
 mod ranking;
 mod records;
 pub mod rows;

@@ -12,9 +12,9 @@ use weft_host::system::lookup;
 use weft_host::warning::stack::StackWarning;
 use weft_model::control::{PeerRow, Status};
 use weft_model::objects::{
-    AttachRequest, Attached, CheckRequest, DetachRequest, Detached, EndpointRow, ExternalRequest,
-    MulticastSpec, NameRow, NameSpec, NetworkRow, NetworkSpec, NodeRow, ServiceRow, ServiceSpec,
-    Which, default_network,
+    Application, AttachRequest, Attached, CheckRequest, DetachRequest, Detached, EndpointRow,
+    ExternalRequest, MulticastSpec, NameRow, NameSpec, NetworkRow, NetworkSpec, NodeRow,
+    ServiceRow, ServiceSpec, Which, default_network,
 };
 use weft_model::{EndpointId, Label, ServiceName, command, refers_to_node};
 
@@ -27,7 +27,7 @@ use super::{
     members, mesh, multicast, policy, port, ready, report, service, tap, ui, why,
 };
 use super::{apply, config, install, run, status};
-use crate::{compose, demo, doctor, remote, show};
+use crate::{closed_ports, compose, demo, doctor, remote, show};
 
 pub(crate) fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
     match &cli.command {
@@ -466,7 +466,9 @@ fn print_notes(service: &ServiceSpec, client: &Client) {
     }
 
     service::note_shared_names(client, |name| name == service.name.as_str());
-    for note in doctor::notes_on(service) {
+    let application = Application::Service(service.name.clone());
+    let ports = service.published().map(|(place, _)| place);
+    for note in closed_ports::notes(client, &application, ports, false) {
         eprintln!("weft: note: {note}");
     }
 }

@@ -103,7 +103,22 @@ pub(super) fn up(args: UpArgs, environment: Environment) -> anyhow::Result<ExitC
         return run_in_foreground(config, json);
     }
     let before = service::last_flags(&config.state_dir).without(&options.unset);
+    let given = config.requested.clone();
+    let kept = Options {
+        join: options.join,
+        via: options.via,
+        rebind: options.rebind,
+        ..given.clone()
+    }
+    .over(&before.restrictions());
+    let (kept_flags, _) = kept.lost_in(&given);
+    if !kept_flags.is_empty() {
+        let file = FileConfig::load(kept.file.as_deref())?;
+        config = kept.check(file, &kernel_hostname())?;
+    }
+
     start_daemon(&config, &client, json)?;
+    option_notes::kept(&kept_flags);
     option_notes::dropped(&before, &client);
     option_notes::unapplied(&client);
     Ok(ExitCode::SUCCESS)

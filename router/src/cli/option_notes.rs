@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use weft_client::{Client, routes};
 use weft_host::config::settings::{self, Key, Setting, Source};
-use weft_host::config::{FileConfig, Options, kernel_hostname};
+use weft_host::config::{DEFAULT_FILE, FileConfig, Options, kernel_hostname};
 use weft_model::command;
 
 /// Names the flags among those `before` that the running daemon lacks.
@@ -28,6 +28,18 @@ pub(super) fn dropped(before: &Options, client: &Client) {
             lost.join(" "),
             restoring.join(" ")
         );
+    }
+}
+
+/// Names the restricting flags of an earlier daemon that a start has taken over.
+pub(super) fn kept(flags: &[String]) {
+    for flag in flags {
+        let name = flag.split(' ').next().unwrap_or_default();
+        let undo = match name.trim_start_matches('-') {
+            "config" => command!("weft down").and(command!("weft up --config {}", DEFAULT_FILE)),
+            name => command!("weft up --unset {}", name),
+        };
+        eprintln!("weft: note: kept the earlier {flag}; to end that: {undo}");
     }
 }
 
@@ -91,7 +103,7 @@ pub(super) fn overridden(all: &[Setting], in_file: &BTreeMap<String, Value>) {
 
 pub(super) fn source_text(setting: &Setting) -> String {
     let key = Key::parse(&setting.key).ok();
-    let flag = key.map_or_else(|| setting.key.clone(), Key::flag);
+    let flag = key.map_or_else(|| setting.key.clone(), |key| key.flag_for(&setting.value));
     match setting.source {
         Source::Default => "default".to_owned(),
         Source::State => "state directory".to_owned(),

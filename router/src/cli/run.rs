@@ -23,6 +23,7 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Child, Command, ExitCode, ExitStatus};
 
+use crate::closed_ports;
 use anyhow::{Context, bail};
 use clap::Args;
 use nix::fcntl::{FcntlArg, FdFlag, OFlag, fcntl};
@@ -34,6 +35,7 @@ use nix::unistd::Pid;
 use weft_client::{Client, routes};
 use weft_host::system::connections;
 use weft_model::control::Status;
+use weft_model::objects::Application;
 use weft_model::objects::{AttachRequest, Attached, DetachRequest, Target, Which};
 
 use crate::cli::RunArgs;
@@ -86,6 +88,12 @@ pub(crate) fn run(args: &RunArgs, client: &Client, run_dir: &Path) -> anyhow::Re
             return Err(error);
         }
     };
+
+    let application = Application::Containers(attached.names.iter().cloned().collect());
+    let ports = args.endpoint.publish.iter().map(|p| p.span().at(p.addr));
+    for note in closed_ports::notes(client, &application, ports, false) {
+        eprintln!("weft: note: {note}");
+    }
 
     let mut graceful_stop = GracefulStop::prepare(args, client, &attached, inside.child.id());
     let netns = File::open(format!("/proc/{}/ns/net", inside.child.id()));

@@ -23,7 +23,7 @@ Common options:
   --advertise ADDR|NAME   Address at which other nodes reach this host
   --range CIDR            Address range of a new cluster
   --allow-host PORT       Let containers connect to this port of the host
-  --respect-firewall      Apply the host's firewall to published ports
+  --no-respect-firewall   Open published ports past the host's firewall
   --metrics ADDR:PORT     Serve Prometheus metrics
   --unset FLAG            Reset an option
 
@@ -101,6 +101,7 @@ mod tests {
             "foreground",
             "json",
             "unset",
+            "no-respect-firewall",
             "help",
         ];
         let mut command = Cli::command();

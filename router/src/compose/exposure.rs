@@ -1,4 +1,5 @@
-//! Notes on ports that are about to open on other hosts with a public address.
+//! Notes on ports that are about to open on other hosts with a public address, or that firewalls
+//! close.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -8,8 +9,13 @@ use weft_compose::model::{Model, Service};
 use weft_compose::services::{local_target, protocol};
 use weft_model::Label;
 use weft_model::compose::{EngineState, HOST_BINDING_OPTION};
-use weft_model::objects::{ContainerPorts, Span, write_container_ports};
+use weft_model::objects::{
+    Application, ContainerPorts, Published, Span, read_container_ports, write_container_ports,
+};
+use weft_model::ports::firewall::{FirewallQuery, Restriction};
 use weft_model::ports::{Exposure, ExposureRequest};
+
+use crate::closed_ports;
 
 /// Stands for a port that the engine will select.
 const RANDOM_PORT: u16 = u16::MAX;
@@ -22,9 +28,17 @@ pub(super) fn notes(
     name: &str,
 ) -> Result<Vec<String>, ClientError> {
     let service = &model.services[name];
-    let ports = ports_for_all_hosts(service, default_address(model, engine, service));
+    let [ports, local] = published(model, engine, service);
+    let application = Application::Project(model.name.clone());
+    let mut notes = closed_ports::notes(client, &application, places(&ports), false);
+    notes.extend(closed_ports::notes(
+        client,
+        &application,
+        places(&local),
+        true,
+    ));
     if ports.is_empty() {
-        return Ok(Vec::new());
+        return Ok(notes);
     }
 
     let request = ExposureRequest {
@@ -32,7 +46,50 @@ pub(super) fn notes(
         names: Label::near(name).into_iter().collect(),
         ports: write_container_ports(&ports),
     };
-    Ok(in_words(name, &client.post(&routes::EXPOSURE, &request)?))
+    notes.extend(in_words(name, &client.post(&routes::EXPOSURE, &request)?));
+    Ok(notes)
+}
+
+/// Refuses to move services whose ports are open on their bridges only because Docker bypasses the
+/// firewall.
+pub(super) fn check_move<'a>(
+    client: &Client,
+    model: &Model,
+    engine: &EngineState,
+    services: impl IntoIterator<Item = &'a String>,
+) -> anyhow::Result<()> {
+    let mut lines = Vec::new();
+    for name in services {
+        let ports = published(model, engine, &model.services[name]).concat();
+        let query = FirewallQuery {
+            application: Application::Project(model.name.clone()),
+            ports: places(&ports).map(Into::into).collect(),
+            is_local: true,
+        };
+        let answer = client.post(&routes::RESTRICTIONS, &query)?;
+        for Restriction { place, verdict } in answer.hosts.into_values().flatten() {
+            if verdict.is_stricter_than_bridge() {
+                let allow = verdict.allow.unwrap_or_default();
+                lines.push(format!("  {place} of {name}; to open it: {allow}"));
+            }
+        }
+    }
+
+    anyhow::ensure!(
+        lines.is_empty(),
+        "nothing was changed: Docker opens these ports past this host's firewall, which would \
+         close them on weft:\n{}\nOpen the ports that outside clients need. To let the firewall \
+         close the others: weft compose --close-ports ...",
+        lines.join("\n")
+    );
+    Ok(())
+}
+
+/// Leaves out the ports that the engine will select.
+fn places(ports: &[ContainerPorts]) -> impl Iterator<Item = Published> {
+    let fixed = read_container_ports(&write_container_ports(ports)).unwrap_or_default();
+    let fixed = fixed.into_iter().filter(|ports| ports.port != RANDOM_PORT);
+    fixed.map(|ports| ports.span().at(ports.addr))
 }
 
 /// Returns the address for ports that name none: that of the service's bridge, or the engine's.
@@ -48,11 +105,17 @@ fn default_address(model: &Model, engine: &EngineState, service: &Service) -> Op
     of_bridge.or(engine.default_address)
 }
 
-fn ports_for_all_hosts(service: &Service, default: Option<IpAddr>) -> Vec<ContainerPorts> {
+/// Returns the service's ports for all hosts, and those for its own host.
+fn published(model: &Model, engine: &EngineState, service: &Service) -> [Vec<ContainerPorts>; 2] {
+    let default = default_address(model, engine, service);
+    [false, true].map(|is_local| ports_of(service, default, is_local))
+}
+
+fn ports_of(service: &Service, default: Option<IpAddr>, is_local: bool) -> Vec<ContainerPorts> {
     let ports = service
         .ports
         .iter()
-        .filter(|port| local_target(port).is_none());
+        .filter(|port| local_target(port).is_some() == is_local);
     let ports = ports.filter_map(|port| {
         let addr = port
             .host_ip

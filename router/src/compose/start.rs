@@ -57,7 +57,7 @@ pub(super) fn start(
     client: &Client,
 ) -> Result<ExitCode> {
     if let Some(own) = arguments
-        .written(&["--dependency-timeout", "--move-all"])
+        .written(&["--dependency-timeout", "--move-all", "--close-ports"])
         .first()
     {
         let flag = own.split('=').next().unwrap_or(own);
@@ -144,6 +144,11 @@ impl<'a> Start<'a> {
         let checked: Vec<&String> = checked.chain(candidates.iter().copied()).collect();
         let (project, findings) = examine(self.model, &engine, &checked);
         report(&findings, self.arguments)?;
+
+        if !self.args.close_ports {
+            let moving = self.services_of(moved.values().copied());
+            exposure::check_move(self.client, self.model, &engine, moving)?;
+        }
 
         // Before a move opens the ports. Only services on weft have an entry for local ports.
         let mut exposed = BTreeMap::new();

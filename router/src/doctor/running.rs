@@ -6,6 +6,8 @@ use weft_host::rows::describe_path;
 use weft_host::system::lookup;
 use weft_model::control::{PeerRow, Status, Warning};
 use weft_model::objects::Liveness;
+use weft_model::ports::firewall::Access;
+use weft_model::ports::rows::PortList;
 
 use super::warning::DoctorWarning;
 
@@ -32,6 +34,29 @@ pub(super) fn findings(status: &Status, peers: &[PeerRow]) -> Vec<Warning> {
         all.extend(names(status).map(|finding| finding.to_warning()));
     }
     all
+}
+
+/// Returns notes on the ports that the rules for incoming traffic restrict, or may restrict.
+pub(super) fn restricted_ports(own: &PortList) -> Vec<Warning> {
+    let mut notes = Vec::new();
+    for row in &own.ports {
+        for (_, verdict) in row.verdicts() {
+            // The daemon reports the rules for forwarded traffic.
+            if verdict.allow.is_some() || verdict.main() == Access::Unknown {
+                let of = &row.publication;
+                let note = DoctorWarning::PortRestricted {
+                    ports: of.ports.at(of.address).to_string(),
+                    verdict: verdict.clone(),
+                };
+                let remedy = verdict.allow.clone();
+                notes.push(Warning {
+                    remedy,
+                    ..note.to_warning()
+                });
+            }
+        }
+    }
+    notes
 }
 
 fn has_warning(status: &Status, code: &str) -> bool {

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::Serialize;
 use weft_host::warning::to_warning;
 use weft_model::control::{SubjectKind, Warning};
-use weft_model::objects::Span;
+use weft_model::ports::firewall::Verdict;
 use weft_model::shell::ShellCommand;
 use weft_model::warning::{Class, Classified};
 use weft_model::{Label, Proto, command};
@@ -39,18 +39,11 @@ pub(super) enum DoctorWarning {
     RangeInUse {
         why: String,
     },
-    /// Note: the firewall's INPUT rules restrict a published port, but don't see its IPv4 clients.
-    PublishedPastFirewall {
-        service: String,
-        #[serde(skip)]
-        is_container: bool,
-        proto: Proto,
-        port: u16,
-    },
-    /// Note: with `--respect-firewall`, the INPUT rules block a published port.
-    RelayedPortDropped {
-        ports: Span,
-        allow: ShellCommand,
+    /// Note: the rules for incoming traffic keep some clients from a published port, or may do so.
+    PortRestricted {
+        ports: String,
+        #[serde(flatten)]
+        verdict: Verdict,
     },
     /// Note: the kernel refuses BPF programs, as in an unprivileged container, where nothing can be
     /// done about it.
@@ -107,38 +100,9 @@ impl fmt::Display for DoctorWarning {
                 "{port}/{proto}, weft's port for other hosts, is in use by {owner}: stop it, or \
                  choose another --port"
             ),
-            DoctorWarning::PublishedPastFirewall {
-                service,
-                is_container: true,
-                proto,
-                port,
-            } => write!(
-                f,
-                "the firewall's INPUT rules restrict port {port}/{proto} of container {service}, but \
-                 IPv4 clients of published ports bypass INPUT. To apply these rules: weft up \
-                 --respect-firewall. To see what is open: weft port ls"
-            ),
-            DoctorWarning::PublishedPastFirewall {
-                service,
-                proto,
-                port,
-                ..
-            } => write!(
-                f,
-                "the firewall's INPUT rules restrict port {port}/{proto} of service {service}, \
-                 but IPv4 clients of published ports bypass INPUT. To apply these rules: weft up \
-                 --respect-firewall. To allow only one network: {}",
-                command!(
-                    "weft service update {} --publish-from 192.0.2.0/24",
-                    service
-                )
-            ),
-            DoctorWarning::RelayedPortDropped { ports, allow } => write!(
-                f,
-                "the firewall's INPUT rules block the published port {ports}; to open {} for all \
-                 clients: {allow}",
-                ports.first
-            ),
+            DoctorWarning::PortRestricted { ports, verdict } => {
+                f.write_str(&verdict.explain(ports))
+            }
             DoctorWarning::NoFastPath { why } => write!(
                 f,
                 "BPF programs can't be loaded ({why}), so traffic between containers takes more \
@@ -199,10 +163,8 @@ impl Classified for DoctorWarning {
             | Self::NamesSilent { .. } => Class::ERROR,
             Self::Starting { .. } | Self::RestartPending { .. } => Class::WARNING,
             Self::SingleAdministrator { node } => Class::NOTE.about(SubjectKind::Node, node),
-            Self::PublishedPastFirewall { service, .. } => {
-                Class::NOTE.about(SubjectKind::Service, service)
-            }
-            Self::RelayedPortDropped { .. } | Self::NoFastPath { .. } => Class::NOTE,
+            Self::PortRestricted { ports, .. } => Class::NOTE.about(SubjectKind::Port, ports),
+            Self::NoFastPath { .. } => Class::NOTE,
         }
     }
 

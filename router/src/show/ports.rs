@@ -1,8 +1,9 @@
-//! Output of `weft port ls`.
+//! Output of `weft port`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use weft_model::ports::exceptions::Exception;
 use weft_model::ports::rows::{NO_ADDRESS, OnHost, Opening, PortList, PortRow};
 
 use super::table;
@@ -14,13 +15,48 @@ pub(crate) fn ports(list: &PortList) -> String {
             .to_owned()
     });
 
-    if !list.silent.is_empty() {
+    let advice = advice(list);
+    if !list.silent.is_empty() || !advice.is_empty() {
         text.push('\n');
     }
+    text += &advice;
     for (host, why) in &list.silent {
         text += &format!("ports of {host} are unknown: {why}\n");
     }
     text
+}
+
+/// Returns the commands that open ports in firewalls, one line each.
+fn advice(list: &PortList) -> String {
+    let mut hosts: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    for row in &list.ports {
+        let place = row.publication.ports.at(row.publication.address);
+        for (host, verdict) in row.verdicts() {
+            if let Some(command) = &verdict.allow {
+                hosts.entry((place, command)).or_default().push(host);
+            }
+        }
+    }
+
+    let lines = hosts.into_iter().map(|((place, command), hosts)| {
+        let hosts = hosts.join(", ");
+        format!("to open {place} for all clients in the firewall of {hosts}: {command}\n")
+    });
+    lines.collect()
+}
+
+pub(crate) fn exceptions(all: &[Exception]) -> String {
+    let rows = all.iter().map(|exception| {
+        let confirmed = if exception.is_confirmed { "yes" } else { "no" };
+        vec![
+            exception.place.to_string(),
+            exception.application.to_string(),
+            "IPv4".to_owned(),
+            confirmed.to_owned(),
+        ]
+    });
+    table(&["PORT", "APPLICATION", "CLIENTS", "CONFIRMED"], rows)
+        .unwrap_or_else(|| "this host has no exceptions\n".to_owned())
 }
 
 fn cells(row: &PortRow) -> Vec<String> {
@@ -56,7 +92,10 @@ fn open_host(OnHost { host, state }: &OnHost<Opening>) -> String {
     let public = state.public.then(|| "public".to_owned());
     let nat = state.nat.then(|| "NAT".to_owned());
     let addresses = state.only_at.iter().map(IpAddr::to_string);
-    let details: Vec<String> = public.into_iter().chain(nat).chain(addresses).collect();
+    let firewall = state.firewall.as_ref();
+    let firewall = firewall.map(|verdict| format!("firewall: {}", verdict.summary()));
+    let details = public.into_iter().chain(nat).chain(addresses);
+    let details: Vec<String> = details.chain(firewall).collect();
     if details.is_empty() {
         host.clone()
     } else {

@@ -58,6 +58,7 @@ impl Daemon {
         others.extend(of_projects.into_iter().map(DaemonWarning::Project));
         let ports = self.publisher().publishing().await.table(&view);
         others.extend(weft_host::publish::warnings(&view, &ports));
+        others.extend(self.publisher().exception_warnings().await);
         let of_pods = self.pod_warnings(&view).await;
         others.extend(of_pods.into_iter().map(DaemonWarning::Stack));
         others.extend(relays.warnings());

@@ -77,6 +77,9 @@ impl Daemon {
                 let rows = self.publisher().rows_for_member(after.as_deref()).await;
                 Ok(rows.map_err(|error| error.0)?)
             }
+            Question::Firewall { query, after } => {
+                Ok(self.publisher().restrictions_for_member(query, after).await)
+            }
             Question::Status { skip } => {
                 let _slot = SLOTS.acquire().await?;
                 let own = self.status().await.map_err(|error| error.0)?;

@@ -188,6 +188,18 @@ fn of_services(table: Table) -> Table {
         .json(&routes::EXPOSURE, |daemon, request| async move {
             Ok(request.answer(&*daemon.core.current_view()?))
         })
+        .json(&routes::RESTRICTIONS, |daemon, query| async move {
+            daemon.publisher().restrictions(query).await
+        })
+        .plain(&routes::EXCEPTIONS, |daemon, _| async move {
+            Ok(daemon.publisher().publishing().await.exceptions)
+        })
+        .json(&routes::DECIDE_EXCEPTION, |daemon, request| async move {
+            daemon.publisher().decide(request).await
+        })
+        .json(&routes::PORT_READY, |daemon, ports| async move {
+            daemon.publisher().port_readiness(ports).await
+        })
         .json(&routes::RELEASE_PORT, |daemon, request| async move {
             daemon.publisher().release(request).await
         })

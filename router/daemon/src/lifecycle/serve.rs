@@ -307,6 +307,7 @@ fn spawn_change_watchers(
         host_changed.clone(),
     ));
     tasks.spawn(daemon.publisher().yield_taken_ports());
+    tasks.spawn(daemon.publisher().follow_firewall());
 
     let watch = watch_kernel(daemon, has_vxlan, host_changed);
     tasks.spawn(daemon.attacher().refuse_ended());

@@ -81,6 +81,7 @@ pub(super) const KEYS: [(&str, Setter); 30] = [
     }),
     ("respect-firewall", |to, v| {
         to.options.respect_firewall = v.switch()?;
+        to.options.no_respect_firewall = !to.options.respect_firewall;
         Ok(())
     }),
     ("allow-ports", |to, v| {

@@ -1,24 +1,58 @@
 //! Merges options by their JSON fields, where an option that was not given is null, false or an
 //! empty list.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 use weft_model::shell::quoted;
 
+use super::allowed::Allowed;
 use super::typed::ValueError;
-use super::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR, Options};
+use super::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR, DockerUse, FileConfig, Options};
 
 /// Fields that are kept in the state directory, or apply to a single start.
 const NOT_REPEATED: [&str; 4] = ["name", "range", "rebind", "foreground"];
+/// The two values of one option.
+pub(super) const FIREWALL: [&str; 2] = ["respect_firewall", "no_respect_firewall"];
 
 impl Options {
+    pub fn respects_firewall(&self) -> bool {
+        !self.no_respect_firewall
+    }
+
+    /// Returns the flags that keep others from something. They outlast `weft down`.
+    #[must_use]
+    pub fn restrictions(&self) -> Self {
+        let restricts = |path: &PathBuf| {
+            FileConfig::load(Some(path)).is_ok_and(|file| {
+                file.allow_publish != Allowed::default()
+                    || file.options.restrictions() != Self::default()
+            })
+        };
+        Self {
+            file: self.file.clone().filter(restricts),
+            respect_firewall: self.respect_firewall,
+            no_relay: self.no_relay,
+            no_local_discovery: self.no_local_discovery,
+            docker: self.docker.filter(|docker| *docker == DockerUse::Off),
+            kubernetes: self.kubernetes.clone(),
+            ..Self::default()
+        }
+    }
+
     /// Merges these options with those given `before`, which they override. Options in `unset` are
     /// removed from `before`.
     pub fn over(self, before: &Self) -> Self {
         let mut all = before.given();
         all.retain(|field, _| !self.unset.contains(&name(field)));
-        all.extend(self.given());
+        let given = self.given();
+        if FIREWALL
+            .iter()
+            .any(|field| given.contains_key(*field) || self.unset.contains(&name(field)))
+        {
+            all.retain(|field, _| !FIREWALL.contains(&field.as_str()));
+        }
+        all.extend(given);
 
         let all = serde_json::from_value(Value::Object(all));
         Self {
@@ -62,7 +96,9 @@ impl Options {
         let mut restoring = Vec::new();
 
         for (field, value) in self.given() {
-            if NOT_REPEATED.contains(&field.as_str()) {
+            let is_replaced = FIREWALL.contains(&field.as_str())
+                && FIREWALL.iter().any(|field| next.contains_key(*field));
+            if is_replaced || NOT_REPEATED.contains(&field.as_str()) {
                 continue;
             }
             let present = match next.get(&field) {
@@ -167,6 +203,19 @@ mod tests {
             ..requested()
         };
         assert_eq!(given.over(&requested()), wanted);
+    }
+
+    #[test]
+    fn the_later_of_two_opposite_flags_counts() {
+        let [on, off] = [true, false].map(|respects| Options {
+            respect_firewall: respects,
+            no_respect_firewall: !respects,
+            ..Options::default()
+        });
+        assert_eq!(on.clone().over(&off), on);
+        assert_eq!(off.clone().over(&on), off);
+        let unset = ["respect-firewall".to_owned()];
+        assert!(off.without(&unset).respects_firewall());
     }
 
     #[test]

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use clap::Args;
-use clap::builder::BoolishValueParser;
+use clap::builder::{BoolishValueParser, TypedValueParser};
+use clap::{ArgAction, Args};
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 use weft_carrier::{MAX_QUEUES, MAX_SOURCE_PORTS};
@@ -142,8 +142,7 @@ pub struct Options {
         value_parser = typed::collector
     )]
     pub ipfix: Option<String>,
-    /// Apply the host's own firewall (INPUT rules) to published ports. Their traffic then passes
-    /// through the daemon, which is slower
+    /// Let the host's firewall decide which outside clients reach published ports (the default)
     #[arg(
         long,
         env = "WEFT_RESPECT_FIREWALL",
@@ -151,6 +150,16 @@ pub struct Options {
         value_parser = BoolishValueParser::new()
     )]
     pub respect_firewall: bool,
+    /// Open published ports past the firewall's rules for incoming traffic, as Docker does
+    // The parser also turns the action's `false` into `true`.
+    #[arg(
+        long,
+        env = "WEFT_RESPECT_FIREWALL",
+        hide_env = true,
+        action = ArgAction::SetFalse,
+        value_parser = BoolishValueParser::new().map(|respects| !respects)
+    )]
+    pub no_respect_firewall: bool,
     /// Encrypt in the kernel (ESP, AES-GCM) between hosts that support it: `never`, `auto` (if that
     /// is faster) or `always` [default: auto]
     #[arg(

@@ -71,15 +71,25 @@ impl Key {
 
     /// Returns its value if the options give one.
     pub fn given_in(self, options: &Options) -> Option<Value> {
-        options
-            .given()
-            .contains_key(&self.field())
-            .then(|| self.value_in(options))
+        let is_given = options.given().contains_key(&self.field())
+            || (self.is_firewall() && options.no_respect_firewall);
+        is_given.then(|| self.value_in(options))
     }
 
     /// Returns the options without its flag.
     pub fn removed_from(self, options: &Options) -> Options {
         options.without(&[self.flag()])
+    }
+
+    /// Name of the flag that gives this value.
+    pub fn flag_for(self, value: &Value) -> String {
+        let is_opposite = self.is_firewall() && *value == json!(false);
+        format!("{}{}", if is_opposite { "no-" } else { "" }, self.flag())
+    }
+
+    /// This key has a flag for each of its values.
+    fn is_firewall(self) -> bool {
+        merged::FIREWALL.contains(&self.field().as_str())
     }
 
     fn has_negated_flag(self) -> bool {
@@ -93,6 +103,7 @@ impl Key {
 
     fn value_in(self, options: &Options) -> Value {
         match &json!(options)[self.field()] {
+            _ if self.is_firewall() => json!(options.respects_firewall()),
             Value::Bool(is_on) => json!(*is_on != self.has_negated_flag()),
             other => other.clone(),
         }
@@ -175,14 +186,16 @@ pub fn in_force(config: &UpConfig, variables: &Options, words: &[String]) -> Vec
 
     let settings = Key::all().map(|key| {
         let in_file = config.in_file.get(key.0).cloned();
-        let flag = format!("--{}", key.flag());
+        let flag = format!("--{}", key.flag_for(&key.value_in(&flags)));
         let is_in_words = words
             .iter()
             .any(|word| word.split('=').next() == Some(&flag));
 
         let (value, source) = match (key.given_in(&flags), &in_file) {
             (Some(value), _) if is_in_words => (value, Source::CommandLine),
-            (Some(value), _) if key.value_in(variables) == value => (value, Source::Variable),
+            (Some(value), _) if key.given_in(variables).as_ref() == Some(&value) => {
+                (value, Source::Variable)
+            }
             (Some(value), _) => (value, Source::Flag),
             (None, Some(value)) => (value.clone(), Source::File),
             (None, None) => (key.value_in(&defaults), Source::Default),

@@ -8,10 +8,9 @@ use nix::sys::socket::{getsockopt, sockopt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tracing::debug;
-use weft_model::{AddressPlan, Proto};
 
 use super::relays::{PortLimit, Relays, carry, reset};
-use super::transparent::{self, Clients, Target, Targets};
+use super::targets::{Targets, is_own_program};
 use super::vacancy::Vacancy;
 
 /// Timeout for connecting to the virtual IP.
@@ -22,21 +21,21 @@ const PROGRAM_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Clone)]
 pub(super) enum Destination {
     /// The target of the address to which the client connected.
-    ByAddress(watch::Receiver<Targets>, Clients, Vacancy),
+    ByAddress(watch::Receiver<Targets>, Vacancy),
     /// The port to which the client connected before the redirection, at this virtual IP.
-    SamePort(AddressPlan, IpAddr, Clients),
+    SamePort(IpAddr),
 }
 
 impl Destination {
     async fn connect(&self, client: &TcpStream) -> io::Result<TcpStream> {
-        let from = client.peer_addr()?;
+        if !is_own_program(client.peer_addr()?.ip()) {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+
         let to = client.local_addr()?;
-        let (target, clients) = match self {
-            Self::SamePort(plan, ip, clients) => (
-                Target::new(*plan, (*ip, original_port(client)?).into()),
-                clients,
-            ),
-            Self::ByAddress(targets, clients, vacancy) => {
+        let target = match self {
+            Self::SamePort(ip) => (*ip, original_port(client)?).into(),
+            Self::ByAddress(targets, vacancy) => {
                 // If the program is podman with a new replica, the client only has to wait.
                 while vacancy.report_program() {
                     tokio::time::sleep(PROGRAM_INTERVAL).await;
@@ -47,15 +46,10 @@ impl Destination {
                 }
 
                 let target = targets.borrow().at(Some(to.ip().to_canonical()));
-                (target.ok_or(io::ErrorKind::ConnectionRefused)?, clients)
+                target.ok_or(io::ErrorKind::ConnectionRefused)?
             }
         };
-
-        if clients.keeps_address(from.ip(), Proto::Tcp, to.port()) {
-            transparent::connect(from, target).await
-        } else {
-            TcpStream::connect(target.vip()).await
-        }
+        TcpStream::connect(target).await
     }
 }
 

@@ -23,9 +23,25 @@ impl Publisher {
         let question = |_, last: Option<&HostRow>| Question::Ports {
             after: last.cloned().map(Box::new),
         };
-        let mut answers = self.core.ask_members(&view, members, question).await;
+        let (mut answers, firewalls) = tokio::join!(
+            self.core.ask_members(&view, members, question),
+            self.restrictions_on(&view, members, None)
+        );
         answers.by.values_mut().flatten().for_each(clean_row);
         answers.by.insert(view.me, self.own_rows(&view).await);
+
+        for (host, restrictions) in &firewalls.by {
+            if let Some(rows) = answers.by.get_mut(host) {
+                let parts = rows.drain(..).map(|row| row.behind_firewall(restrictions));
+                *rows = parts.flatten().collect();
+            }
+        }
+        // Without its verdicts, a host's ports would look open.
+        for (name, why) in firewalls.silent {
+            let member = view.members.iter().find(|one| one.name.as_str() == name);
+            answers.by.retain(|id, _| Some(*id) != member.map(|m| m.id));
+            answers.silent.entry(name).or_insert(why);
+        }
 
         Ok(PortList {
             ports: rows::combine(&view, &answers.by),
@@ -39,7 +55,7 @@ impl Publisher {
         Ok(portion(rows.iter().filter(|row| Some(*row) > after)))
     }
 
-    async fn own_rows(&self, view: &View) -> Vec<HostRow> {
+    pub(super) async fn own_rows(&self, view: &View) -> Vec<HostRow> {
         let publishing = self.publishing().await;
         rows::of_host(
             view,
@@ -52,7 +68,11 @@ impl Publisher {
 
 fn clean_row(row: &mut HostRow) {
     clean(&mut row.publication.leads_to);
-    if let PortState::Closed(closure) = &mut row.state {
-        clean(&mut closure.reason);
+    match &mut row.state {
+        PortState::Open(opening) => opening.firewall = None,
+        PortState::Closed(closure) => {
+            clean(&mut closure.reason);
+            closure.firewall = None;
+        }
     }
 }

@@ -1,8 +1,6 @@
 //! Placeholder listeners for published ports. Each does two things that rules can't: binding the
 //! port detects other programs that use it, and the listener serves the host's own processes
-//! (127.0.0.1, ::1 and the host's own addresses) by relaying to the service's virtual IP. Traffic
-//! from outside reaches it only if the host's rules don't translate that earlier
-//! (`transparent.rs`).
+//! (127.0.0.1, ::1 and the host's own addresses) by relaying to the service's virtual IP.
 //!
 //! A port that is published at all addresses has one socket, which also serves the claims to single
 //! addresses. So weft's own sockets never compete.
@@ -17,48 +15,45 @@ use socket2::{SockRef, Socket};
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
+use weft_model::Proto;
 use weft_model::objects::{MAX_RELAYED, Published, Span};
 use weft_model::ports::{Claim, PortTable};
-use weft_model::{AddressPlan, Proto};
 
 use super::connections::{Destination, relay_all};
+use super::datagrams::relay_datagrams;
 use super::programs::Programs;
 use super::relays::Relays;
 use super::runtime_ports::RuntimePorts;
 use super::sockets::port_of;
-use super::transparent::{Clients, Target, Targets, accept_other_ports, relay_datagrams};
+use super::targets::Targets;
 use super::vacancy::Vacancy;
 
 /// The host on which placeholders listen.
 pub(super) struct Site<'a> {
-    pub(super) plan: AddressPlan,
     /// Addresses in the table that the host has.
     pub(super) here: &'a BTreeSet<IpAddr>,
     /// The only addresses at which ports are published. `None` for all.
     pub(super) allowed: Option<&'a BTreeSet<IpAddr>>,
     pub(super) runtime: &'a RuntimePorts,
-    pub(super) clients: Clients,
     pub(super) programs: &'a Programs,
     pub(super) relays: &'a Relays,
     pub(super) port_taken: &'a Arc<Notify>,
 }
 
-impl Site<'_> {
-    /// Whether each port of a claim needs a socket.
-    pub(super) fn has_placeholder(&self, claim: &Claim<'_>) -> bool {
-        let Published {
-            proto, addr, count, ..
-        } = claim.place;
-        // A redirection loses the port of a datagram, and a loopback address has no other clients.
-        let is_local_udp = proto == Proto::Udp && addr.is_some_and(|ip| ip.is_loopback());
-        self.clients.are_all() || count == 1 || (is_local_udp && count <= MAX_RELAYED)
-    }
+/// Whether each port of a claim needs a socket.
+pub(super) fn has_placeholder(claim: &Claim<'_>) -> bool {
+    let Published {
+        proto, addr, count, ..
+    } = claim.place;
+    // A redirection loses the port of a datagram, and a loopback address has no other clients.
+    let is_local_udp = proto == Proto::Udp && addr.is_some_and(|ip| ip.is_loopback());
+    count == 1 || (is_local_udp && count <= MAX_RELAYED)
+}
 
+impl Site<'_> {
     /// Returns the targets of each single port that needs a socket.
-    fn targets(&self, table: &PortTable<'_>) -> BTreeMap<Span, Targets> {
-        let served = table
-            .served()
-            .filter(|(_, claim)| self.has_placeholder(claim));
+    fn targets(table: &PortTable<'_>) -> BTreeMap<Span, Targets> {
+        let served = table.served().filter(|(_, claim)| has_placeholder(claim));
         let spans: BTreeSet<Span> = served.map(|(place, _)| place.span()).collect();
 
         let mut all: BTreeMap<Span, Targets> = BTreeMap::new();
@@ -69,10 +64,9 @@ impl Site<'_> {
         {
             for number in place.port..=place.span().last {
                 let port = Span::new(place.proto, number, 1);
-                let target = claim.as_ref().map(|claim| {
-                    let vip = (claim.by.service.vip, claim.behind(port).port);
-                    Target::new(self.plan, vip.into())
-                });
+                let target = claim
+                    .as_ref()
+                    .map(|claim| (claim.by.service.vip, claim.behind(port).port).into());
                 all.entry(port).or_default().0.insert(place.addr, target);
             }
         }
@@ -122,15 +116,10 @@ impl Placeholders {
         site: &Site<'_>,
     ) -> Vec<(Published, io::Error)> {
         self.inherited.retain(|port, socket| {
-            if is_moved(&SockRef::from(&*socket), port.port) {
-                // The redirection to it does not apply to outside clients.
-                !site.clients.are_all()
-            } else {
-                !site.runtime.needs(port.span())
-            }
+            is_moved(&SockRef::from(&*socket), port.port) || !site.runtime.needs(port.span())
         });
 
-        let mut wanted = site.targets(table);
+        let mut wanted = Site::targets(table);
         for port in self.bound.keys() {
             wanted.entry(*port).or_default();
         }
@@ -303,22 +292,14 @@ impl Placeholder {
                 task.spawn(relay_datagrams(
                     served,
                     targets.subscribe(),
-                    site.clients.clone(),
                     vacancy.clone(),
                     limit,
                 ));
             }
             Proto::Tcp => {
-                if moved_to.is_some() {
-                    accept_other_ports(&served);
-                }
                 served.listen(128)?;
                 let served = TcpListener::from_std(served.into())?;
-                let destination = Destination::ByAddress(
-                    targets.subscribe(),
-                    site.clients.clone(),
-                    vacancy.clone(),
-                );
+                let destination = Destination::ByAddress(targets.subscribe(), vacancy.clone());
                 let limit = site.relays.limit_for_port(called(port), port);
                 task.spawn(relay_all(served, destination, site.relays.clone(), limit));
             }

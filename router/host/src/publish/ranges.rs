@@ -1,6 +1,6 @@
 //! Published port ranges. They have no listener for each port, because ten thousand ports would
 //! need ten thousand sockets. One listener serves the host's own processes on all TCP ports of a
-//! virtual IP: the host's rules send only these to it, and relayed IPv6 clients.
+//! virtual IP: the host's rules send only these to it.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -8,14 +8,13 @@ use std::net::Ipv4Addr;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tracing::warn;
+use weft_model::Proto;
 use weft_model::objects::Published;
 use weft_model::ports::PortTable;
-use weft_model::{AddressPlan, Proto};
 
 use super::connections::{Destination, relay_all};
 use super::relays::Relays;
 use super::sockets::{bind, port_of};
-use super::transparent::{Clients, accept_other_ports};
 
 /// Attempts to find a port outside of all ranges.
 const ATTEMPTS: usize = 32;
@@ -41,8 +40,6 @@ impl Ranges {
     pub(super) fn update(
         &mut self,
         table: &PortTable<'_>,
-        plan: AddressPlan,
-        clients: &Clients,
         relays: &Relays,
     ) -> Vec<(Published, u16)> {
         let wanted: BTreeMap<Published, Ipv4Addr> = table
@@ -55,7 +52,7 @@ impl Ranges {
 
         let mut redirected = Vec::new();
         for (&range, &vip) in &wanted {
-            let destination = Destination::SamePort(plan, vip.into(), clients.clone());
+            let destination = Destination::SamePort(vip.into());
             let listener = self
                 .0
                 .entry(vip)
@@ -86,7 +83,6 @@ impl LocalListener {
                 continue;
             }
 
-            accept_other_ports(&socket);
             socket.listen(128).ok()?;
             let listener = TcpListener::from_std(socket.into()).ok()?;
             let limit = relays.limit_for(format!("published ports of {vip}"));

@@ -14,24 +14,22 @@ use weft_model::objects::{Application, ClosedAt, ClosedPorts, Obstacle, Publishe
 use weft_model::ports::{Claim, HostFacts, PortTable, Starts, assign, claims};
 use weft_model::view::View;
 
-use super::placeholders::{Placeholders, Site};
+use super::exceptions::ExceptionStore;
+use super::placeholders::{Placeholders, Site, has_placeholder};
 use super::programs::Programs;
 use super::ranges::Ranges;
 use super::records::Records;
 use super::relays::Relays;
 use super::runtime_ports::{RuntimePorts, runtime_names};
 use super::sockets::{bind, is_here, refused_by_kernel};
-use super::transparent::Clients;
 use crate::config::UpConfig;
 use crate::config::allowed::Allowed;
-use crate::reconcile::relayed_ports::RelayedPorts;
 
 /// The host's options for published ports.
 #[derive(Clone, Debug, Default)]
 pub struct PortOptions {
     allowed: Allowed,
     respects_firewall: bool,
-    relayed_ipv6: RelayedPorts,
     /// UDP port of the daemon itself.
     own_port: u16,
     own_tcp_port: Option<u16>,
@@ -48,6 +46,7 @@ pub struct PortServer {
     programs: Programs,
     relays: Relays,
     port_taken: Arc<Notify>,
+    pub(super) exceptions: ExceptionStore,
 }
 
 impl PortServer {
@@ -57,10 +56,11 @@ impl PortServer {
         options: PortOptions,
         inherited: BTreeMap<Published, OwnedFd>,
         relays: Relays,
+        exceptions: ExceptionStore,
     ) -> Self {
         Self {
             publishing: Publishing {
-                relayed: options.respects_firewall,
+                respects_firewall: options.respects_firewall,
                 starts: Starts::settled(view),
                 ..Publishing::default()
             },
@@ -70,6 +70,7 @@ impl PortServer {
             programs: Programs::default(),
             relays,
             port_taken: Arc::default(),
+            exceptions,
         }
     }
 
@@ -121,20 +122,12 @@ impl PortServer {
         next.here = addresses_here(view, &claims);
         next.at = self.options.allowed.here();
         next.closed = self.options.closed(&next.here, next.at.as_ref());
+        next.exceptions = self.exceptions.update(view);
 
-        let clients = if next.relayed {
-            Clients::All
-        } else {
-            Clients::OwnAnd(self.options.relayed_ipv6.clone())
-        };
-        // The firewall filters by the published port, so a placeholder must listen there.
-        let nothing = RuntimePorts::default();
         let site = Site {
-            plan: view.plan,
             here: &next.here,
             allowed: next.at.as_ref(),
-            runtime: if next.relayed { &nothing } else { runtime },
-            clients: clients.clone(),
+            runtime,
             programs: &self.programs,
             relays: &self.relays,
             port_taken: &self.port_taken,
@@ -156,12 +149,8 @@ impl PortServer {
 
         next.ports = table.served().map(|(_, claim)| claim.place).collect();
         next.redirected = self.placeholders.redirected();
-        if !next.relayed {
-            next.redirected.extend(
-                self.ranges
-                    .update(&table, view.plan, &clients, &self.relays),
-            );
-        }
+        next.redirected
+            .extend(self.ranges.update(&table, &self.relays));
         next.starts.settle(view, &table);
 
         let excluded = self.options.announced(view, next.at.as_ref());
@@ -190,11 +179,10 @@ impl PortServer {
 }
 
 impl PortOptions {
-    pub fn of(config: &UpConfig, relayed_ipv6: RelayedPorts) -> Self {
+    pub fn of(config: &UpConfig) -> Self {
         Self {
             allowed: config.allow_publish.clone(),
-            respects_firewall: config.options.respect_firewall,
-            relayed_ipv6,
+            respects_firewall: config.options.respects_firewall(),
             own_port: config.port,
             own_tcp_port: config.options.tcp_port,
         }
@@ -264,9 +252,9 @@ fn addresses_here(view: &View, claims: &[Claim<'_>]) -> BTreeSet<IpAddr> {
 
 /// Returns the ports at which programs matter, but no placeholder would notice them.
 fn unbound(table: &PortTable<'_>, site: &Site<'_>) -> BTreeSet<Published> {
-    let ranges = table.served().filter(|(place, claim)| {
-        !site.has_placeholder(claim) && !site.runtime.has_range(place.span())
-    });
+    let ranges = table
+        .served()
+        .filter(|(place, claim)| !has_placeholder(claim) && !site.runtime.has_range(place.span()));
     let reserved = table.closed().filter(|(_, closed)| {
         matches!(closed.obstacle, Obstacle::Reserved(Application::Program(_)))
     });

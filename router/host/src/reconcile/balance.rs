@@ -6,12 +6,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use weft_kernel::{Backend, Forwarded, RelaySocket};
+use weft_kernel::{Backend, Forwarded, Input};
 use weft_lb::{Frontend, LbPlan, Moment, PreviousPlan, host_fragment, netns_fragment, service_map};
-use weft_model::Proto;
-use weft_model::host::LocalFacts;
+use weft_model::host::{Bypass, LocalFacts};
 use weft_model::nftables::Table;
-use weft_model::objects::{Published, Scheduler, Span};
+use weft_model::objects::Scheduler;
 use weft_model::service_map::ServiceMap;
 use weft_model::view::View;
 
@@ -44,16 +43,6 @@ impl Balance {
     /// Returns the published ports whose packets the host forwards, for each IP version.
     pub(super) fn forwarded(&self) -> Vec<Forwarded> {
         let plan = &self.plan;
-        if plan.publishing.relayed {
-            return Vec::new();
-        }
-
-        let redirected: BTreeSet<Span> = plan
-            .publishing
-            .redirected
-            .keys()
-            .map(Published::span)
-            .collect();
         let mut found = Vec::new();
         for (published, front) in &plan.published {
             let vip6 = plan.ipv6.then(|| plan.plan.v6(front.vip).into());
@@ -71,23 +60,48 @@ impl Balance {
             } else {
                 0
             };
-            let listener = match (redirected.contains(&published.span()), published.proto) {
-                (false, _) if !front.is_range() => RelaySocket::AtPort,
-                (true, Proto::Tcp) => RelaySocket::AtOtherPort,
-                // A reply by UDP needs a socket at the published port.
-                _ => RelaySocket::Missing,
-            };
             let backends = plan.services.get(front);
-            found.extend(vips.map(|vip| Forwarded {
-                published: published.span(),
-                address: published.addr,
-                vip,
-                vip_port: front.port + nth,
-                target: backends.map_or(front.port, |backends| backends.target) + nth,
-                listener,
-            }));
+            for vip in vips {
+                let port = Forwarded {
+                    published: published.span(),
+                    address: published.addr,
+                    vip,
+                    vip_port: front.port + nth,
+                    target: backends.map_or(front.port, |backends| backends.target) + nth,
+                    input: Input::Judged,
+                };
+                found.extend(self.by_input(&port));
+            }
         }
         found
+    }
+
+    /// Splits a port into the parts that meet the rules for incoming traffic, and those that don't.
+    fn by_input(&self, port: &Forwarded) -> Vec<Forwarded> {
+        let part = |ports, input| Forwarded {
+            input,
+            ..port.part(ports)
+        };
+        if !self.plan.publishing.respects_firewall {
+            return vec![part(port.published, Input::Bypassed)];
+        }
+
+        let bypassing = self.plan.bypassing.iter();
+        let bypassing = bypassing.filter(|(place, _)| place.addr == port.address);
+        let parts = bypassing.filter_map(|(place, bypass)| {
+            let input = match bypass {
+                Bypass::HostPort => Input::Bypassed,
+                Bypass::Exception if port.vip.is_ipv4() => Input::Excepted,
+                Bypass::Exception => return None,
+            };
+            Some(part(place.span().shared(&port.published)?, input))
+        });
+        let mut parts: Vec<Forwarded> = parts.collect();
+
+        let others = parts.iter().map(|part| part.published).collect();
+        let judged = port.published.without(others).into_iter();
+        parts.extend(judged.map(|ports| part(ports, Input::Judged)));
+        parts
     }
 
     /// A single backend needs no counts.
@@ -97,15 +111,6 @@ impl Balance {
             .filter(|(_, one)| one.scheduler == Scheduler::LeastConnections && one.shares.len() > 1)
             .map(|(at, one)| (*at, one.clone()))
             .collect()
-    }
-
-    /// Leaves the IPv6 clients of these ports to the daemon.
-    pub(super) fn relay_ipv6(&mut self, ports: &BTreeSet<Span>) {
-        if self.plan.relayed_ipv6.iter().flatten().ne(ports) {
-            self.plan.relayed_ipv6 = Some(ports.clone());
-            self.host = host_fragment(&self.plan);
-            self.moves = true;
-        }
     }
 
     /// Returns the plan for a view. `last` is reused if nothing has changed.

@@ -44,10 +44,7 @@ impl PublishedPathState {
             veths: veths.map(|veth| (veth_name(&veth.id), veth.ip)).collect(),
             limited: facts.limits.keys().map(veth_name).collect(),
             indirect: balance.indirect_targets(),
-            targets: if balance.publishing.relayed
-                || facts.kube_proxy
-                || !facts.externals.is_empty()
-            {
+            targets: if facts.kube_proxy || !facts.externals.is_empty() {
                 BTreeSet::new()
             } else {
                 balance.tcp_targets()

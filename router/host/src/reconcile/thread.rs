@@ -19,9 +19,9 @@ use tracing::{debug, warn};
 use weft_core::carriers::DeviceDown;
 use weft_dns::Lookup;
 use weft_kernel::{
-    GroThread, Host, HostPlan, HostState, KernelEvent, KernelWarning, NetnsPlan, Part, Refused,
-    Rules, ServiceTable, UnmatchedFlow, WeftNetns, address_overlaps, filter, nft, plan_host,
-    plan_netns,
+    Firewall, FirstPacketLoop, GroThread, Host, HostPlan, HostState, KernelEvent, KernelWarning,
+    NetnsPlan, Part, Refused, Rules, ServiceTable, UnmatchedFlow, WeftNetns, address_overlaps,
+    filter, nft, plan_host, plan_netns,
 };
 use weft_lb::{CatchUps, host_catch_ups, netns_catch_ups};
 use weft_model::host::{BackendAddr, LocalFacts, Publishing, Tracked};
@@ -49,7 +49,6 @@ use super::namespaces::{Namespaces, SharedNamespaces};
 use super::pace::{RESYNC_INTERVAL, resync_interval, resync_pause};
 use super::published_path::PublishedPathState;
 use super::refusals::Refusals;
-use super::relayed_ports::RelayedPorts;
 use super::routed::Routed;
 use super::unmatched::Recorded;
 use super::vxlan::VxlanDevices;
@@ -108,7 +107,8 @@ pub struct Kernel {
     lookups: SharedLookups,
     /// Revision of the lookups in the packet filter.
     names_applied: Arc<AtomicU64>,
-    pub relayed_ipv6: RelayedPorts,
+    /// The host's firewall, as of the last pass.
+    pub firewall: watch::Sender<Arc<Firewall>>,
     /// Backends that have just refused a connection.
     pub(crate) refusing: watch::Sender<BTreeSet<BackendAddr>>,
     pub(crate) counted: watch::Sender<CountedFrontends>,
@@ -169,7 +169,7 @@ impl Kernel {
             status: Arc::default(),
             lookups: SharedLookups::default(),
             names_applied: Arc::default(),
-            relayed_ipv6: RelayedPorts::default(),
+            firewall: watch::Sender::new(host.read_firewall()?),
             refusing: watch::Sender::default(),
             counted: watch::Sender::default(),
         };
@@ -187,6 +187,7 @@ impl Kernel {
             vxlan: VxlanDevices::new(weft_netns.clone(), host.clone(), core.clone()),
             fast: FastPathState::new(weft_netns.clone()),
             published_path: PublishedPathState::new(weft_netns.clone()),
+            first_packet_loop: FirstPacketLoop::default(),
             flows: Flows::new(weft_netns.clone(), host.clone(), &core, stored)?,
             _gro_thread: weft_netns.start_gro_thread()?,
             weft_netns,
@@ -368,6 +369,7 @@ struct Worker {
     vxlan: VxlanDevices,
     fast: FastPathState,
     published_path: PublishedPathState,
+    first_packet_loop: FirstPacketLoop,
     /// Lets traffic of busy containers be merged (GRO) as long as the thread runs.
     _gro_thread: GroThread,
     kernel: Kernel,
@@ -502,10 +504,7 @@ impl Worker {
         // forwarded unfiltered.
         let netns_rules = self.netns_rules(&policed, &facts, &balance, refuses_ended);
         let mut host_plan = plan_host(&view, &facts).with_ports(balance.forwarded(), &self.ports);
-        let host_rules = self.host_rules(&policed, &facts, &host_plan, &mut balance);
-        if balance.plan.relayed_ipv6.is_some() {
-            host_plan.relay_ipv6();
-        }
+        let host_rules = self.host_rules(&policed, &facts, &mut host_plan, &balance);
         let rules = netns_rules.clone().and(host_rules.clone());
         if rules.is_ok() {
             let known = Outside {
@@ -649,6 +648,7 @@ impl Worker {
         let address_overlaps = address_overlaps(view, &done.networks).into_iter();
         status.warnings = address_overlaps.map(KernelWarning::NetworkHidden).collect();
         status.warnings.extend(done.warnings);
+        status.warnings.extend(self.first_packet_loop.warning());
         status.warnings.extend(self.vxlan.warning());
         status.warnings.extend(self.bandwidth.warnings.clone());
         first_failure(Part::Host, &done.report.failures)
@@ -727,15 +727,16 @@ impl Worker {
         &mut self,
         view: &View,
         facts: &LocalFacts,
-        plan: &HostPlan,
-        balance: &mut Balance,
+        plan: &mut HostPlan,
+        balance: &Balance,
     ) -> Result<(), Refused> {
-        let guard = self
+        let mut guard = self
             .host
             .guard(plan, &self.record.state)
             .map_err(|error| Refused::at(Part::Host, &error))?;
 
-        balance.relay_ipv6(guard.relayed_ipv6());
+        self.first_packet_loop
+            .reconcile(&self.host, &self.weft_netns, plan, &mut guard);
         let filter = filter::host_filter(view, facts, &guard);
         let result = self
             .host_table
@@ -752,9 +753,11 @@ impl Worker {
         if self.host_table.was_changed() {
             self.record_restored(Part::HostRules);
         }
-        if result.is_ok() {
-            self.kernel.relayed_ipv6.set(guard.relayed_ipv6().clone());
-        }
+
+        let firewall = self.host.firewall();
+        self.kernel
+            .firewall
+            .send_if_modified(|last| !Arc::ptr_eq(&std::mem::replace(last, firewall), last));
         result
     }
 

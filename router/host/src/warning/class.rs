@@ -51,6 +51,7 @@ impl Classified for DaemonWarning {
             | Self::RelaysFull { port: None, .. }
             | Self::UdpClientsFull { port: None, .. } => Class::WARNING,
             Self::NodeDrained => Class::NOTE,
+            Self::PortException { ports, .. } => Class::WARNING.about(SubjectKind::Port, ports),
             Self::Policy(warning) => warning.class(),
             Self::Stack(warning) => warning.class(),
             Self::Project(warning) => warning.class(),

@@ -553,6 +553,8 @@ impl End {
         let warnings = warnings.filter(|warning| match warning {
             KernelWarning::ForwardsDropped { .. }
             | KernelWarning::FirewalldActive
+            | KernelWarning::LoopDropped { .. }
+            | KernelWarning::FirewallUnsupported { .. }
             | KernelWarning::LegacyIptables { .. } => passes,
             KernelWarning::TooManyConnections { ip, .. } => *ip == self.endpoint.ip,
             _ => false,

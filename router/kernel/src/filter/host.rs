@@ -1,17 +1,22 @@
 //! The base filter of the host's namespace.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use ipnet::Ipv4Net;
 use weft_model::Proto;
 use weft_model::host::LocalFacts;
 use weft_model::layout::HOST_VETH;
 use weft_model::nftables::{Policy, Table, anonymous};
-use weft_model::objects::{Guest, Span};
+use weft_model::objects::Guest;
 use weft_model::rules;
 use weft_model::view::View;
 
-use super::{CLAMP, for_host, host_firewall, host_sets, kube_proxy, lan, outside, vxlan};
+use super::{
+    CLAMP, bridges, first_packet, for_host, host_firewall, host_sets, kube_proxy, lan, outside,
+    vxlan,
+};
+use crate::firewall::bridges::Bridges;
+use crate::firewall::needs::Forwarded;
 use crate::firewall::published::Protection;
 
 /// The parts of the host's filter that depend on other programs.
@@ -22,6 +27,9 @@ pub struct Guard {
     pub(crate) v4: BTreeMap<u32, String>,
     pub(crate) v6: BTreeMap<u32, String>,
     pub(crate) protection: Protection,
+    pub(crate) bridges: Bridges,
+    /// The published ports, if the rules for incoming traffic decide about their first packets.
+    pub judged: Vec<Forwarded>,
     /// Whether other programs route the host's packets by ip rules (ip-rule(8)), possibly by source
     /// address.
     pub by_rules: bool,
@@ -30,22 +38,19 @@ pub struct Guard {
 /// Returns the suffix for `iif` and `oif`, and the value that matches a device. Saved rules with an
 /// index don't load before the device exists, so it is used only if nft can't express the name.
 pub(super) fn device_key(index: u32, name: &str) -> (&'static str, String) {
-    if name
-        .bytes()
-        .all(|byte| byte.is_ascii_graphic() && !b"\"\\*".contains(&byte))
-    {
-        ("name", format!("\"{name}\""))
-    } else {
-        ("", index.to_string())
+    match quoted_name(name) {
+        Some(name) => ("name", name),
+        None => ("", index.to_string()),
     }
 }
 
-impl Guard {
-    /// Returns the published ports whose IPv6 clients must pass through the daemon.
-    pub fn relayed_ipv6(&self) -> &BTreeSet<Span> {
-        &self.protection.relayed
-    }
+/// Returns `None` if nft can't express the name of a device.
+pub(super) fn quoted_name(name: &str) -> Option<String> {
+    let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"\\*".contains(&byte);
+    name.bytes().all(is_plain).then(|| format!("\"{name}\""))
+}
 
+impl Guard {
     /// Drops packets from the devices, if their input and output device compare by `operator`.
     fn rules(&self, operator: &str) -> Vec<String> {
         let mut groups: BTreeMap<_, Vec<String>> = BTreeMap::new();
@@ -104,6 +109,7 @@ pub fn host_filter(view: &View, local: &LocalFacts, guard: &Guard) -> Table {
     let near = near();
     let rules = rules![
         vxlan_sent,
+        first_packet::stray_copies(guard),
         "ip daddr {range} oifname != {near} jump base_to_cluster",
         "ip6 daddr {range6} oifname != {near} counter drop",
     ];
@@ -126,7 +132,9 @@ pub fn host_filter(view: &View, local: &LocalFacts, guard: &Guard) -> Table {
     host_input(&mut table, view);
     outside::host_chain(&mut table, view);
     host_forward(&mut table, view, local, guard);
-    host_firewall::relay_limits(&mut table, &guard.protection);
+    if local.publishing.respects_firewall {
+        first_packet::judge(&mut table, guard);
+    }
     host_firewall::renumber(&mut table, &guard.protection);
     table
 }
@@ -314,6 +322,7 @@ fn host_forward(table: &mut Table, view: &View, local: &LocalFacts, guard: &Guar
         "{CLAMP} rt mtu",
         "ip daddr {range} jump base_to_cluster",
         "ip6 daddr {range6} counter drop",
+        bridges::isolation(table, view, &guard.bridges),
         "accept",
     ];
     table.chain("base_out_of_overlay", rules);

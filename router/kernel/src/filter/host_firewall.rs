@@ -14,23 +14,9 @@ use crate::firewall::published::{Entrance, Limit, Protection};
 /// Returns the rules that drop new connections of clients that the firewall does not admit.
 pub(super) fn limits(table: &mut Table, protection: &Protection) -> Vec<String> {
     rules![
-        entrances(table, "base_limits", &protection.input),
         entrances(table, "base_port_limits", &protection.forward),
         entrances(table, "base_user_limits", &protection.docker_user)
     ]
-}
-
-/// Adds the chain to which the balancer sends the first packet of a relayed IPv6 client.
-pub(super) fn relay_limits(table: &mut Table, protection: &Protection) {
-    if protection.relayed.is_empty() {
-        return;
-    }
-
-    let rules = rules![
-        entrances(table, "base_relay_limits", &protection.relay),
-        entrances(table, "base_user_limits", &protection.docker_user)
-    ];
-    table.chain("base_relayed", rules);
 }
 
 /// Adds the chain that selects a packet's entrance, and returns the jump to it.
@@ -49,10 +35,7 @@ fn entrances(table: &mut Table, name: &str, entrances: &[Entrance]) -> Vec<Strin
             let (suffix, key) = device_key(device.index, &device.name);
             format!("iif{suffix} {key}")
         });
-        let address = entrance
-            .address
-            .map(|ip| format!("meta nfproto ipv6 ct original ip6 daddr {ip}"));
-        rules.push(rules![device, address, "goto {chain}"].join(" "));
+        rules.push(rules![device, "goto {chain}"].join(" "));
     }
     if rules.is_empty() {
         return rules;

@@ -3,7 +3,7 @@
 
 use ipnet::IpNet;
 
-use weft_model::layout::HOST_VETH;
+use weft_model::layout::{HOST_VETH, LOOP_VETH};
 use weft_model::objects::Span;
 use weft_model::shell::ShellCommand;
 use weft_model::{Proto, command};
@@ -40,11 +40,9 @@ pub(crate) struct BootFiles(pub(crate) Vec<(&'static str, String)>);
 /// Traffic to allow.
 #[derive(Clone, Copy)]
 pub(super) enum Traffic {
-    /// From anywhere to a port of the host.
-    Port(Proto, u16),
+    /// From anywhere to ports of the host.
+    Ports(Span),
     FromContainers(Proto, u16),
-    /// From an example IPv6 network to a port of the host.
-    Ipv6Clients(Span),
     /// From an example network through published ports to the cluster's range.
     Published {
         range: IpNet,
@@ -58,6 +56,8 @@ pub(super) enum Traffic {
     Tunnel(Proto, u16),
     /// From the host to the cluster's ranges.
     ToCluster([IpNet; 2]),
+    /// The first packets of published ports, which the host sends to itself.
+    Copies,
 }
 
 /// Returns the network that the administrator replaces by the clients' (RFC 5737, RFC 3849).
@@ -77,18 +77,11 @@ fn with_colon(ports: Span) -> String {
 impl Traffic {
     fn iptables(self) -> String {
         match self {
-            Self::Port(proto, port) | Self::Tunnel(proto, port) => {
-                format!("-p {proto} --dport {port}")
-            }
+            Self::Ports(ports) => format!("-p {} --dport {}", ports.proto, with_colon(ports)),
+            Self::Tunnel(proto, port) => format!("-p {proto} --dport {port}"),
             Self::FromContainers(proto, port) => {
                 format!("-i {HOST_VETH} -p {proto} --dport {port}")
             }
-            Self::Ipv6Clients(ports) => format!(
-                "-s {} -p {} --dport {}",
-                example_network(true),
-                ports.proto,
-                with_colon(ports)
-            ),
             Self::Published { range, ports, .. } => format!(
                 "-s {} -d {range} -p {} -m conntrack --ctstate DNAT --ctorigdstport {}",
                 example_network(range.addr().is_ipv6()),
@@ -97,22 +90,18 @@ impl Traffic {
             ),
             Self::Lan(net, range) => format!("-s {net} -d {range}"),
             Self::ToCluster(_) => format!("-o {HOST_VETH}"),
+            Self::Copies => format!("-o {LOOP_VETH}"),
         }
     }
 
     fn nft(self) -> String {
         let ip = |is_v6| if is_v6 { "ip6" } else { "ip" };
         match self {
-            Self::Port(proto, port) | Self::Tunnel(proto, port) => format!("{proto} dport {port}"),
+            Self::Ports(ports) => format!("{} dport {}", ports.proto, ports.numbers()),
+            Self::Tunnel(proto, port) => format!("{proto} dport {port}"),
             Self::FromContainers(proto, port) => {
                 format!("iifname {HOST_VETH} {proto} dport {port}")
             }
-            Self::Ipv6Clients(ports) => format!(
-                "ip6 saddr {} {} dport {}",
-                example_network(true),
-                ports.proto,
-                ports.numbers()
-            ),
             Self::Published { range, ports, .. } => format!(
                 "{0} saddr {1} {0} daddr {range} ct status dnat meta l4proto {2} \
                  ct original proto-dst {3}",
@@ -126,6 +115,7 @@ impl Traffic {
                 ip(net.addr().is_ipv6())
             ),
             Self::ToCluster(_) => format!("oifname {HOST_VETH}"),
+            Self::Copies => format!("oifname {LOOP_VETH}"),
         }
     }
 
@@ -139,16 +129,10 @@ impl Traffic {
         let is_denied = chain.starts_with("ufw-user-") || chain.starts_with("ufw6-user-");
         let allow = if is_denied { "prepend allow" } else { "allow" };
         let rule = match self {
-            Self::Port(proto, port) => format!("{allow} {port}/{proto}"),
+            Self::Ports(ports) => format!("{allow} {}/{}", with_colon(ports), ports.proto),
             Self::FromContainers(proto, port) => {
                 format!("{allow} in on {HOST_VETH} to any port {port} proto {proto}")
             }
-            Self::Ipv6Clients(ports) => format!(
-                "{allow} from {} to any port {} proto {}",
-                example_network(true),
-                with_colon(ports),
-                ports.proto
-            ),
             Self::Published { range, ports, seen } => format!(
                 "route {allow} from {} to {range} port {} proto {}",
                 example_network(range.addr().is_ipv6()),
@@ -158,6 +142,7 @@ impl Traffic {
             Self::Lan(net, range) => format!("route {allow} from {net} to {range}"),
             Self::Tunnel(proto, port) => format!("{allow} out {port}/{proto}"),
             Self::ToCluster(_) => format!("{allow} out on {HOST_VETH}"),
+            Self::Copies => format!("{allow} out on {LOOP_VETH}"),
         };
         Some(command!("ufw").args(rule.split(' ')))
     }
@@ -196,25 +181,34 @@ impl Traffic {
         };
 
         match self {
-            Self::Port(proto, port) => permanent(None, &[format!("--add-port={port}/{proto}")]),
-            Self::FromContainers(..) => trusting(),
-            Self::Ipv6Clients(ports) => permanent(
-                None,
-                &[format!(
-                    "--add-rich-rule=rule family=ipv6 source address={} port port={} \
-                 protocol={} accept",
-                    example_network(true),
-                    ports.numbers(),
-                    ports.proto
-                )],
-            ),
+            Self::Ports(ports) => permanent(None, &[format!("--add-port={ports}")]),
+            Self::FromContainers(..) => trusting(HOST_VETH),
             // With `StrictForwardPorts`, no rule admits ports that other programs translate.
-            Self::Published { .. } => command!("weft up --respect-firewall"),
+            Self::Published { .. } => command!(
+                "sed -i {} /etc/firewalld/firewalld.conf",
+                "s/^StrictForwardPorts=.*/StrictForwardPorts=no/"
+            )
+            .and(command!("firewall-cmd --reload")),
             Self::Lan(net, range) => policy(
                 "ANY",
                 &[to_cluster(&format!("source address={net} "), range)],
             ),
             Self::ToCluster(ranges) => policy("HOST", &ranges.map(|range| to_cluster("", range))),
+            // A policy can name a device only by its zone.
+            Self::Copies => {
+                command!("firewall-cmd --quiet --permanent --new-policy=weft-loop || true")
+                    .then(permanent(
+                        Some("weft-loop"),
+                        &[
+                            "--set-priority=-30000",
+                            "--set-target=ACCEPT",
+                            "--add-ingress-zone=HOST",
+                            "--add-egress-zone=trusted",
+                        ]
+                        .map(str::to_owned),
+                    ))
+                    .and(trusting(LOOP_VETH))
+            }
             Self::Tunnel(proto, port) => policy("HOST", &[format!("--add-port={port}/{proto}")]),
         }
     }
@@ -237,7 +231,6 @@ impl BootFiles {
         };
 
         let example = match traffic {
-            Traffic::Ipv6Clients(_) => Some(example_network(true)),
             Traffic::Published { range, .. } if owner != Owner::Firewalld => {
                 Some(example_network(range.addr().is_ipv6()))
             }
@@ -274,11 +267,9 @@ impl BootFiles {
         let rules = wanted.iter().rev().map(|(at, opening)| {
             let rule = match opening {
                 Opening::DockerUser => format!("-o {HOST_VETH} -j DOCKER-USER"),
-                Opening::Outgoing => format!("-i {HOST_VETH} -j ACCEPT"),
+                Opening::Outgoing | Opening::Obsolete => format!("-i {HOST_VETH} -j ACCEPT"),
                 Opening::Replies => format!("-o {HOST_VETH} -m conntrack --ctdir REPLY -j ACCEPT"),
-                Opening::RelayReplies => {
-                    format!("-i {HOST_VETH} -m conntrack --ctdir REPLY -j ACCEPT")
-                }
+                Opening::Copies => format!("-o {LOOP_VETH} -j ACCEPT"),
                 Opening::Incoming => format!("-o {HOST_VETH} -j ACCEPT"),
             };
             (at, rule)

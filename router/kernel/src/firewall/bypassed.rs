@@ -2,41 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use weft_model::objects::HostPorts;
-
 use super::Packet;
-use super::evaluate::{Checks, Fate};
+use super::bridges::{DEFAULT_BRIDGE, is_of_network};
+use super::evaluate::Fate;
 use super::needs::{Device, Needs, uplinks};
 use super::openings::{DOCKER_BRIDGES, DOCKER_USER};
 use super::packet::OTHER_DEVICE;
 use super::published::{Forms, Named, admitted};
 use super::ranges::Ranges;
-use super::table::{Hook, Table, bases, fates};
-
-const DEFAULT_BRIDGE: &str = "docker0";
-
-/// Returns those of these ports that the rules for incoming traffic close for the IPv4 clients of
-/// an uplink, or open only for a list of them.
-pub(crate) fn restricted_by_input(
-    tables: &[Table],
-    devices: &[Device],
-    ports: &HostPorts,
-) -> HostPorts {
-    let drops = |packet: Packet| {
-        bases(tables, Hook::Input, false).any(|(table, base)| {
-            let fate = table.rules.fate(base, &packet, Checks::OfClients);
-            fate.default_drop().is_some()
-        })
-    };
-
-    let uplinks = uplinks(devices);
-    let restricted = ports.iter().copied().filter(|&(proto, port)| {
-        uplinks
-            .iter()
-            .any(|uplink| drops(Packet::to_host(*uplink, proto, port)))
-    });
-    restricted.collect()
-}
+use super::table::{Hook, Table, fates};
 
 /// Returns each chain and bridge for which a rule drops clients of the bridge's containers, while
 /// these clients reach a published port with the same number.
@@ -128,10 +102,4 @@ fn bridges(devices: &[Device]) -> Vec<Device> {
 
     let others = devices.iter().filter(|device| is_of_network(&device.name));
     others.cloned().chain([default]).collect()
-}
-
-/// Docker names the bridge of a network after the first 12 digits of its id.
-fn is_of_network(name: &str) -> bool {
-    name.strip_prefix("br-")
-        .is_some_and(|id| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }

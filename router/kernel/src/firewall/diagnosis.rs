@@ -1,7 +1,6 @@
 //! Reports the traffic that the host's firewall drops, each with the command that allows it.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
 use weft_model::layout::HOST_VETH;
 use weft_model::objects::{HostPorts, Span};
@@ -9,15 +8,13 @@ use weft_model::{Proto, command};
 
 use super::advice::{BootFiles, Traffic};
 use super::evaluate::{Checks, Position};
-use super::needs::{Device, Forwarded, Needs, RelaySocket, uplinks};
+use super::needs::{Device, Forwarded, Input, Needs, uplinks};
 use super::openings::{Opening, Openings};
-use super::possible::{Doubt, doubt};
-use super::published::{Forms, Named, to_socket};
+use super::published::{Forms, Named};
 use super::ranges::Ranges;
-use super::relaying::Relaying;
 use super::table::{Hook, Owner, Table, TableFamily, fates};
 use super::{Packet, RULE_COMMENT, bypassed, saved};
-use crate::warning::{Advice, Hindrance, KernelWarning};
+use crate::warning::{Advice, KernelWarning};
 
 /// Kubernetes' default range.
 const NODE_PORTS: Span = Span {
@@ -53,7 +50,7 @@ impl<'a> Diagnosis<'a> {
     }
 
     /// Checks everything except weft's own ports, after weft has added its rules.
-    pub(crate) fn check(&mut self, needs: &Needs, relaying: &Relaying) {
+    pub(crate) fn check(&mut self, needs: &Needs) {
         for &(proto, port) in &needs.open {
             let traffic = Traffic::FromContainers(proto, port);
             let packet = Packet {
@@ -73,7 +70,6 @@ impl<'a> Diagnosis<'a> {
             return;
         }
 
-        self.report.notes.extend(relaying.notes());
         self.check_skipped_forward(needs);
         for (chain, bridge) in bypassed::drops_for_bridges(self.tables, self.devices, needs) {
             let note = KernelWarning::BridgeRuleSkipped { chain, bridge };
@@ -82,16 +78,16 @@ impl<'a> Diagnosis<'a> {
 
         let mut is_opened = true;
         for table in self.tables {
-            let mut openings = Openings::of(table, self.tables, self.devices);
-            if relaying.expects_replies() {
-                openings.admit_relay(table, needs.ranges[1]);
+            let openings = Openings::of(table, self.tables, self.devices);
+            if needs.judges() {
+                self.check_copies(table);
             }
             // firewalld accepts published ports without weft's rules.
             is_opened &= self.check_openings(table, openings) || table.owner() == Owner::Firewalld;
         }
         // Otherwise the following drops are consequences of a reported one.
         if is_opened {
-            self.check_published(needs, relaying);
+            self.check_published(needs);
             self.check_node_ports(needs);
             self.check_lans(needs);
         }
@@ -100,20 +96,9 @@ impl<'a> Diagnosis<'a> {
     /// Checks ports of the host that other hosts must reach. They may use any device, so a drop
     /// for one device is no fault.
     pub(crate) fn check_ports(&mut self, ports: &HostPorts) {
-        self.check_ports_at(None, ports);
-    }
-
-    /// Checks ports of the host that outside clients must reach through each uplink.
-    pub(crate) fn check_relayed_ports(&mut self, ports: &HostPorts) {
-        for uplink in uplinks(self.devices) {
-            self.check_ports_at(uplink, ports);
-        }
-    }
-
-    fn check_ports_at(&mut self, from: Option<&Device>, ports: &HostPorts) {
         for &(proto, port) in ports {
-            let packet = Packet::to_host(from, proto, port);
-            for advice in self.closed_port(&packet, Traffic::Port(proto, port)) {
+            let packet = Packet::to_host(None, proto, port);
+            for advice in self.closed_port(&packet, Traffic::Ports(Span::new(proto, port, 1))) {
                 self.warn(KernelWarning::PortDropped {
                     proto,
                     port,
@@ -194,9 +179,34 @@ impl<'a> Diagnosis<'a> {
         }
     }
 
+    /// Reports the rules that let the copies of first packets pass, or the commands that add them.
+    fn check_copies(&mut self, table: &Table) {
+        let mut openings = Openings::default();
+        openings.admit_copies(table);
+        for (at, opening) in &openings.wanted {
+            let mut rules = table.rules.chains.get(&at.chain).into_iter().flatten();
+            if rules.any(|rule| Opening::of(rule) == Some(Opening::Copies)) {
+                self.list(table, at, *opening);
+            } else {
+                let advice = self.files.allow(table, at, Traffic::Copies);
+                self.warn(KernelWarning::LoopDropped { advice });
+            }
+        }
+    }
+
+    fn list(&mut self, table: &Table, at: &Position, opening: Opening) {
+        self.report.lines.push(format!(
+            "a rule that {} in nft chain {}, marked {RULE_COMMENT}",
+            opening.describe(),
+            table.full_name(&at.chain)
+        ));
+    }
+
     /// Returns whether the table has weft's rules, and none against weft.
     fn check_openings(&mut self, table: &Table, openings: Openings) -> bool {
-        let is_complete = openings.wanted.is_empty() || openings.are_in(table);
+        let is_complete = openings
+            .wanted
+            .is_subset(&Openings::present_in(table).collect());
         let wanted: Vec<_> = openings.wanted.into_iter().collect();
         let program = table.iptables();
         let legacy = |advice| KernelWarning::LegacyIptables {
@@ -228,11 +238,7 @@ impl<'a> Diagnosis<'a> {
         for (at, opening) in &wanted {
             let chain = table.full_name(&at.chain);
             if is_complete {
-                let effect = opening.describe();
-                let line = format!(
-                    "a rule that {effect} {HOST_VETH} in nft chain {chain}, marked {RULE_COMMENT}"
-                );
-                self.report.lines.push(line);
+                self.list(table, at, *opening);
             } else if table.is_legacy {
                 self.warn(legacy(self.files.open(table, &wanted)));
             } else if table.owner() == Owner::Firewalld {
@@ -262,18 +268,6 @@ impl<'a> Diagnosis<'a> {
             is_known: false,
             advice: self.files.open(&table, &wanted),
         });
-
-        let ports: Vec<_> = needs
-            .published_ipv6()
-            .map(|port| port.published.to_string())
-            .collect();
-        if family == TableFamily::Ip6 && !ports.is_empty() {
-            self.report.notes.push(KernelWarning::InputRuleSkipped {
-                chain: format!("{program} INPUT"),
-                ports: ports.join(", "),
-                why: Hindrance::ForwardRule,
-            });
-        }
     }
 
     /// Reports the drops for a port's other number that neither the kernel nor weft applies.
@@ -303,9 +297,8 @@ impl<'a> Diagnosis<'a> {
         }
     }
 
-    fn check_published(&mut self, needs: &Needs, relaying: &Relaying) {
+    fn check_published(&mut self, needs: &Needs) {
         let forward = Named::at(self.tables, Hook::Forward);
-        let input = Named::at(self.tables, Hook::Input);
         let is_v6_only = uplinks(self.devices)
             .into_iter()
             .all(|uplink| uplink.is_some_and(|device| device.ips().all(|ip| ip.is_ipv6())));
@@ -314,30 +307,12 @@ impl<'a> Diagnosis<'a> {
         let mut first_note = None;
 
         let parts = needs.published.iter().flat_map(|port| forward.split(port));
-        let parts = parts.flat_map(|port| {
-            if port.vip.is_ipv6() {
-                input.split(&port)
-            } else {
-                vec![port]
-            }
-        });
         for port in parts {
             let is_v6 = port.vip.is_ipv6();
             let ports = port.published;
-            let is_relayed = is_v6 && relaying.relayed().any(|own| own.meets(&ports).is_some());
-            let class = (forward.class(&port), input.class(&port), is_relayed);
-            let drops = by_class.entry(class).or_insert_with(|| {
-                let mut probes = self.probes(&port, needs);
-                // Only the kernel knows whether it drops these clients.
-                probes.retain(|(hook, packet)| {
-                    !is_relayed
-                        || !matches!(
-                            doubt(self.tables, *hook, packet),
-                            Some(Doubt::UnknownCondition(_))
-                        )
-                });
-                self.default_drops(probes)
-            });
+            let drops = by_class
+                .entry(forward.class(&port))
+                .or_insert_with(|| self.default_drops(&port, needs));
             if is_v6 == is_v6_only {
                 are_all_closed &= drops.iter().any(|found| found.is_closed);
                 first_note.get_or_insert(self.report.notes.len());
@@ -348,10 +323,7 @@ impl<'a> Diagnosis<'a> {
             let seen = (needs.changes_packets || port.vip_port == port.target).then_some(targets);
             let range = needs.ranges[usize::from(is_v6)];
             for found in drops {
-                let traffic = match found.hook {
-                    Hook::Input => Traffic::Ipv6Clients(ports),
-                    _ => Traffic::Published { range, ports, seen },
-                };
+                let traffic = Traffic::Published { range, ports, seen };
                 self.note_dropped(found, ports, is_v6, traffic);
             }
         }
@@ -376,14 +348,14 @@ impl<'a> Diagnosis<'a> {
             vip: range.addr(),
             vip_port: NODE_PORTS.first,
             target: NODE_PORTS.first,
-            listener: RelaySocket::Missing,
+            input: Input::Bypassed,
         };
         let traffic = Traffic::Published {
             range,
             ports: NODE_PORTS,
             seen: None,
         };
-        for found in self.default_drops(self.probes(&port, needs)) {
+        for found in self.default_drops(&port, needs) {
             // No command makes a strict firewalld admit kube-proxy's translations.
             if found.table.owner() != Owner::Firewalld {
                 self.note_dropped(&found, NODE_PORTS, false, traffic);
@@ -408,47 +380,28 @@ impl<'a> Diagnosis<'a> {
         });
     }
 
-    /// Returns the packets of a port's outside clients.
-    fn probes(&self, port: &Forwarded, needs: &Needs) -> Vec<(Hook, Packet)> {
-        let mut probes = Vec::new();
-        for uplink in uplinks(self.devices) {
-            if port.vip.is_ipv6() {
-                let others = self
-                    .devices
-                    .iter()
-                    .filter(|device| uplink.is_none() || device.is_loopback);
-                let address = uplink
-                    .into_iter()
-                    .chain(others)
-                    .flat_map(Device::ips)
-                    .find(IpAddr::is_ipv6);
-                // An uplink without an IPv6 address has no such clients.
-                if address.is_none() {
-                    continue;
-                }
-                probes.push((Hook::Input, to_socket(uplink, address, port.published)));
-            }
-            let Forms { seen, applied } = port.forms(uplink, needs);
-            probes.extend([(Hook::Forward, applied), (Hook::Forward, seen)]);
-        }
-        probes
-    }
-
-    /// Returns the chains that drop these packets, unless a rule lists the client.
-    fn default_drops(&self, probes: Vec<(Hook, Packet)>) -> Vec<DefaultDrop<'a>> {
+    /// Returns the forward chains that drop a port's outside clients, unless a rule lists them.
+    fn default_drops(&self, port: &Forwarded, needs: &Needs) -> Vec<DefaultDrop<'a>> {
         let mut found = BTreeMap::new();
-        for (hook, packet) in probes {
-            for (table, fate) in fates(self.tables, hook, &packet) {
-                if let Some(dropped) = fate.default_drop() {
+        for uplink in uplinks(self.devices) {
+            // An uplink without an IPv6 address has no such clients.
+            let others = self.devices.iter();
+            let others = others.filter(|device| uplink.is_none() || device.is_loopback);
+            let mut own = uplink.into_iter().chain(others).flat_map(Device::ips);
+            if port.vip.is_ipv6() && !own.any(|ip| ip.is_ipv6()) {
+                continue;
+            }
+
+            let Forms { seen, applied } = port.forms(uplink, needs);
+            for packet in [applied, seen] {
+                for (table, fate) in fates(self.tables, Hook::Forward, &packet) {
+                    let Some(dropped) = fate.default_drop() else {
+                        continue;
+                    };
                     let at = table.advised(dropped, &packet).clone();
-                    let key = (
-                        table.is_legacy,
-                        table.full_name(&at.chain),
-                        hook == Hook::Input,
-                    );
+                    let key = (table.is_legacy, table.full_name(&at.chain));
                     let first = found.entry(key).or_insert(DefaultDrop {
                         table,
-                        hook,
                         at,
                         is_closed: false,
                     });
@@ -493,7 +446,6 @@ impl<'a> Diagnosis<'a> {
 
 struct DefaultDrop<'a> {
     table: &'a Table,
-    hook: Hook,
     at: Position,
     /// Whether no client passes.
     is_closed: bool,

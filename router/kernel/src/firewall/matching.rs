@@ -90,10 +90,15 @@ impl Register {
 
     /// Returns the values that each element of a sorted set stands for. `None` if the keys consist
     /// of more than this register.
-    fn spans<'a>(&self, set: &'a [Element]) -> Option<Vec<((u128, u128), &'a Element)>> {
+    fn spans<'a>(
+        &self,
+        set: &'a [Element],
+        is_v6: bool,
+    ) -> Option<Vec<((u128, u128), &'a Element)>> {
         let length = match (&self.value, self.field) {
             (Some(value), _) => value.len(),
-            (None, Field::Source | Field::Destination) => 16,
+            (None, Field::Source | Field::Destination) if is_v6 => 16,
+            (None, Field::Source | Field::Destination) => 4,
             (None, _) => 2,
         };
         if set.iter().any(|element| element.key.len() != length) {
@@ -166,8 +171,8 @@ impl Match {
     }
 
     /// Takes the verdict from a map, or all its verdicts if the key is unknown.
-    fn look_up_verdict(&mut self, register: &Register, map: &[Element]) {
-        let Some(spans) = register.spans(map) else {
+    fn look_up_verdict(&mut self, register: &Register, map: &[Element], is_v6: bool) {
+        let Some(spans) = register.spans(map, is_v6) else {
             self.add_opaque_condition();
             self.verdicts
                 .extend(map.iter().filter_map(|element| element.verdict.clone()));
@@ -280,7 +285,7 @@ impl Chains {
                     ..
                 } => {
                     if let Some(map) = elements(set) {
-                        found.look_up_verdict(&read(register), map);
+                        found.look_up_verdict(&read(register), map, packet.is_v6);
                     } else {
                         // A map that was not read can have any verdict.
                         found.add_opaque_condition();
@@ -294,7 +299,7 @@ impl Chains {
                     ..
                 } => {
                     let register = read(register);
-                    match elements(set).and_then(|set| register.spans(set)) {
+                    match elements(set).and_then(|set| register.spans(set, packet.is_v6)) {
                         Some(spans) => {
                             let values = spans.into_iter().map(|(span, _)| span).collect();
                             found.require(&register, values, *is_negated)?;

@@ -26,8 +26,11 @@ pub(crate) struct Needs {
 }
 
 impl Needs {
-    pub(super) fn published_ipv6(&self) -> impl Iterator<Item = &Forwarded> {
-        self.published.iter().filter(|port| port.vip.is_ipv6())
+    /// Whether the rules for incoming traffic must decide about some clients.
+    pub(crate) fn judges(&self) -> bool {
+        self.published
+            .iter()
+            .any(|port| port.input == Input::Judged)
     }
 }
 
@@ -42,16 +45,16 @@ pub struct Forwarded {
     pub vip_port: u16,
     /// Port of the containers.
     pub target: u16,
-    pub listener: RelaySocket,
+    pub input: Input,
 }
 
-/// The daemon's socket that can relay the outside clients of a published port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum RelaySocket {
-    AtPort,
-    /// A rule must select the socket, as for a range of TCP ports.
-    AtOtherPort,
-    Missing,
+/// Whether the rules for incoming traffic decide about the clients of a published port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Input {
+    Judged,
+    /// The port has an exception.
+    Excepted,
+    Bypassed,
 }
 
 /// A device of the host that has a default route, or an address that is not link-local.
@@ -61,7 +64,6 @@ pub(crate) struct Device {
     pub(crate) index: u32,
     pub(crate) is_uplink: bool,
     pub(crate) is_loopback: bool,
-    pub(crate) is_bridge: bool,
     pub(crate) addresses: Vec<IpNet>,
 }
 

@@ -5,8 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use ipnet::IpNet;
-use weft_model::layout::HOST_VETH;
+use weft_model::layout::{HOST_VETH, LOOP_VETH};
 
 use super::evaluate::{Checks, Position};
 use super::needs::{Device, uplinks};
@@ -31,8 +30,10 @@ pub(crate) enum Opening {
     Replies,
     /// Accepts all packets to `weft0`. weft's own table limits them to published ports and LANs.
     Incoming,
-    /// Accepts replies from `weft0` to the host itself, once the daemon has relayed IPv6 clients.
-    RelayReplies,
+    /// Accepts the first packets of published ports, which the host sends to itself.
+    Copies,
+    /// A rule that an earlier release has added, and that no table needs.
+    Obsolete,
 }
 
 impl Opening {
@@ -46,9 +47,13 @@ impl Opening {
         else {
             return None;
         };
-        if rule.comment.as_deref() != Some(RULE_COMMENT) || !value.starts_with(HOST_VETH.as_bytes())
-        {
+        if rule.comment.as_deref() != Some(RULE_COMMENT) {
             return None;
+        }
+        if !value.starts_with(HOST_VETH.as_bytes()) {
+            return value
+                .starts_with(LOOP_VETH.as_bytes())
+                .then_some(Self::Copies);
         }
 
         match (field, rest) {
@@ -68,7 +73,7 @@ impl Opening {
                     _,
                 ],
             ) => Some(if *field == Field::In {
-                Self::RelayReplies
+                Self::Obsolete
             } else {
                 Self::Replies
             }),
@@ -76,14 +81,15 @@ impl Opening {
         }
     }
 
-    pub(super) fn describe(self) -> &'static str {
-        match self {
-            Self::DockerUser => "applies DOCKER-USER to",
-            Self::Outgoing => "accepts packets from",
-            Self::Replies => "accepts replies to",
-            Self::RelayReplies => "accepts replies from",
-            Self::Incoming => "accepts packets to",
-        }
+    pub(super) fn describe(self) -> String {
+        let (effect, device) = match self {
+            Self::DockerUser => ("applies DOCKER-USER to", HOST_VETH),
+            Self::Outgoing | Self::Obsolete => ("accepts packets from", HOST_VETH),
+            Self::Replies => ("accepts replies to", HOST_VETH),
+            Self::Incoming => ("accepts packets to", HOST_VETH),
+            Self::Copies => ("accepts packets to", LOOP_VETH),
+        };
+        format!("{effect} {device}")
     }
 }
 
@@ -183,18 +189,32 @@ impl Openings {
         openings
     }
 
-    /// Adds the rules that the daemon needs to relay IPv6 clients to this range. A list of allowed
-    /// clients or of bogons would also drop the backends' replies.
-    pub(crate) fn admit_relay(&mut self, table: &Table, cluster: IpNet) {
-        if !table.takes_input_rules() || !table.family.versions().contains(&true) {
-            return;
-        }
-
+    /// Adds the rules that let the copies of first packets pass. A plain server needs no rule for
+    /// outgoing traffic to accept a connection.
+    pub(crate) fn admit_copies(&mut self, table: &Table) {
         let rules = table.rules.without_openings();
-        for base in table.bases(Hook::Input) {
-            let reply = rules.possible(base, &Packet::reply_to_relay(), &Ranges::of_net(cluster));
-            self.wanted
-                .extend(reply.first_drop.map(|at| (at, Opening::RelayReplies)));
+        for base in table
+            .bases(Hook::Output)
+            .chain(table.bases(Hook::Postrouting))
+        {
+            let mut packets = table.family.versions().iter().map(|v6| Packet::copy(*v6));
+            let is_dropped = packets.any(|packet| {
+                // Only a likely drop is worth a rule that the administrator may have to add.
+                if table.is_legacy || table.owner() == Owner::Firewalld {
+                    let fate = rules.fate(base, &packet, Checks::Applied);
+                    return fate.default_drop().is_some();
+                }
+                let possible = rules.possible(base, &packet, &Ranges::all());
+                !possible.dropped.is_empty()
+            });
+            if is_dropped {
+                let first = rules.chains.get(&base.name).and_then(|rules| rules.first());
+                let at = Position {
+                    chain: base.name.clone(),
+                    rule: first.map(|rule| rule.handle),
+                };
+                self.wanted.insert((at, Opening::Copies));
+            }
         }
     }
 
@@ -216,6 +236,13 @@ impl Openings {
 
     /// Whether the table has exactly the wanted rules.
     pub(crate) fn are_in(&self, table: &Table) -> bool {
+        let mut present: Vec<_> = Self::present_in(table).collect();
+        present.sort();
+        present.iter().eq(&self.wanted)
+    }
+
+    /// Returns weft's rules in a table, each with the next rule that is not weft's.
+    pub(super) fn present_in(table: &Table) -> impl Iterator<Item = (Position, Opening)> {
         let mut present = Vec::new();
         for (chain, rules) in &table.rules.chains {
             let mut next = None;
@@ -232,9 +259,7 @@ impl Openings {
                 }
             }
         }
-
-        present.sort();
-        present.iter().eq(&self.wanted)
+        present.into_iter()
     }
 }
 

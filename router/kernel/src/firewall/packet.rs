@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use weft_model::Proto;
-use weft_model::layout::HOST_VETH;
+use weft_model::layout::{HOST_VETH, LOOP_VETH};
 
 use super::needs::Device;
 use super::ranges::bytes_of;
@@ -12,15 +12,19 @@ use super::{Field, padded_name};
 /// Bits of `NF_CT_STATE_BIT`, and `XT_CONNTRACK_STATE_DNAT`.
 pub(super) const STATE_ESTABLISHED: u32 = 2;
 pub(super) const STATE_NEW: u32 = 8;
+pub(super) const STATE_UNTRACKED: u32 = 64;
 pub(super) const STATE_DNAT: u32 = 128;
+/// `XT_CONNTRACK_STATE_UNTRACKED`.
+pub(super) const IPTABLES_UNTRACKED: u32 = 256;
 /// `IPS_DST_NAT` of linux/netfilter/nf_conntrack_common.h.
 pub(crate) const STATUS_DNAT: u32 = 0x20;
 pub(crate) const SYN: u8 = 2;
-const ACK: u8 = 0x10;
+/// `RTN_LOCAL` of linux/rtnetlink.h.
+pub(crate) const TYPE_LOCAL: u32 = 2;
 /// Stands for the devices that no rule names. The kernel refuses it as a name.
 pub(super) const OTHER_DEVICE: &str = "/";
 
-/// The first packet of a connection, a reply to it, or a later one.
+/// The first packet of a connection, or a reply to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Packet {
     pub(crate) from: Option<String>,
@@ -37,8 +41,10 @@ pub(crate) struct Packet {
     /// Whether the packet was translated (DNAT), as for published ports.
     pub(crate) is_translated: bool,
     pub(crate) is_reply: bool,
-    /// Whether the client sends the packet after the first reply.
-    pub(crate) is_later: bool,
+    /// Whether the destination is known to be an address of the host.
+    pub(crate) is_local: bool,
+    /// Whether the packet bypasses connection tracking.
+    pub(crate) is_untracked: bool,
 }
 
 impl Packet {
@@ -58,16 +64,18 @@ impl Packet {
             from: from.map(|device| device.name.clone()),
             from_index: from.map(|device| device.index),
             port: Some((proto.number(), port)),
+            original_port: Some(port),
+            is_local: true,
             ..Self::default()
         }
     }
 
-    /// Returns a backend's reply to the daemon, which relays an IPv6 client.
-    pub(super) fn reply_to_relay() -> Self {
+    /// Returns the copy of a client's first packet, which the host sends to itself.
+    pub(super) fn copy(is_v6: bool) -> Self {
         Self {
-            from: Some(HOST_VETH.to_owned()),
-            is_v6: true,
-            is_reply: true,
+            to: Some(LOOP_VETH.to_owned()),
+            is_v6,
+            is_untracked: true,
             ..Self::default()
         }
     }
@@ -88,8 +96,10 @@ impl Packet {
     pub(super) fn value(&self, field: Field) -> Option<Vec<u8>> {
         let word = |value: u32| value.to_ne_bytes().to_vec();
         let if_translated = |bit| if self.is_translated { bit } else { 0 };
-        let state = if self.is_reply || self.is_later {
+        let state = if self.is_reply {
             STATE_ESTABLISHED
+        } else if self.is_untracked {
+            STATE_UNTRACKED
         } else {
             STATE_NEW
         };
@@ -100,12 +110,13 @@ impl Packet {
             Field::Out => self.to.as_deref().map(padded_name),
             Field::Version => Some(vec![if self.is_v6 { 10 } else { 2 }]),
             Field::Destination => self.destination.map(bytes_of),
+            Field::DestinationType => self.is_local.then(|| word(TYPE_LOCAL)),
             Field::Protocol => self.port.map(|(protocol, _)| vec![protocol]),
             Field::Port => self.port.map(|(_, port)| port.to_be_bytes().to_vec()),
             Field::OriginalPort => self.original_port.map(|port| port.to_be_bytes().to_vec()),
-            Field::TcpFlags if self.is_later => Some(vec![ACK]),
             Field::TcpFlags => (!self.is_reply).then(|| vec![SYN]),
             Field::State => Some(word(state)),
+            Field::IptablesState if self.is_untracked => Some(word(IPTABLES_UNTRACKED)),
             Field::IptablesState => Some(word(state | if_translated(STATE_DNAT))),
             Field::Status => Some(word(if_translated(STATUS_DNAT))),
             Field::Direction => Some(vec![self.is_reply.into()]),

@@ -1,17 +1,14 @@
-//! Makes the rules that protect a port on Docker's bridge protect a published port, too.
+//! Makes the rules for forwarded traffic that protect a port on Docker's bridge protect a published
+//! port, too.
 //!
-//! * Docker serves IPv6 clients of a default bridge from a socket, so the rules for incoming
-//!   traffic decide. weft forwards these clients, and applies the same decision itself ([`Limit`]).
-//!   If it can't, it relays them (`relaying.rs`), and applies the rules for forwarded traffic.
 //! * Rules for forwarded traffic see the container's port. weft translates to a port of a virtual
 //!   IP, which can have another number. Such packets are *renumbered* while they pass these rules.
 //! * Until Docker starts, no packet reaches `DOCKER-USER`. weft can't link that chain in
 //!   iptables-legacy, so it applies the chain's decision itself.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 
-use ipnet::IpNet;
 use weft_model::Proto;
 use weft_model::objects::Span;
 
@@ -20,31 +17,24 @@ use super::needs::{Device, Forwarded, Needs};
 use super::openings::unlinked_docker_user;
 use super::packet::OTHER_DEVICE;
 use super::ranges::{Ranges, aligned, bytes_of};
-use super::relaying::without_forward_bans;
 use super::table::{Hook, Table, bases, fates};
 
 /// The rules that weft's own table needs because of the host's firewall.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Protection {
-    /// Limits from the rules for incoming IPv6 traffic. The first matching entrance decides.
-    pub(crate) input: Vec<Entrance>,
     /// Limits from rules for forwarded traffic that name the port that the kernel does not show.
     pub(crate) forward: Vec<Entrance>,
     /// Limits from the chain `DOCKER-USER` of iptables-legacy, while Docker has not linked it.
     pub(crate) docker_user: Vec<Entrance>,
-    /// Ports whose IPv6 clients pass through the daemon.
-    pub(crate) relayed: BTreeSet<Span>,
-    /// Limits for these clients from the rules for forwarded traffic.
-    pub(crate) relay: Vec<Entrance>,
     /// The containers' port for a port of a virtual IP.
     pub(crate) renumbered: BTreeMap<(Proto, IpAddr, u16), u16>,
 }
 
-/// The limits for clients that arrive at a device and address. `None` matches all.
+/// The limits for clients that arrive at a device. `None` matches all, and the first match
+/// decides.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entrance {
     pub(crate) device: Option<Device>,
-    pub(crate) address: Option<IpAddr>,
     pub(crate) limits: Vec<Limit>,
 }
 
@@ -59,7 +49,7 @@ pub(crate) struct Limit {
 
 /// The ports and destinations that rules name. Packets that no rule distinguishes are evaluated
 /// only once.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Named {
     ports: BTreeSet<Ranges>,
     port_bounds: BTreeSet<u128>,
@@ -72,7 +62,7 @@ pub(super) struct Class {
     is_v6: bool,
     proto: Proto,
     vip: u128,
-    ports: [u128; 3],
+    ports: [u16; 3],
 }
 
 /// Returns the values at which one of the ranges begins or has ended.
@@ -99,16 +89,6 @@ impl Named {
         Self::for_packets(tables, hook, &packet)
     }
 
-    pub(super) fn at_hooks(tables: &[Table], hooks: &[Hook]) -> Self {
-        let mut all = Self::default();
-        for named in hooks.iter().map(|hook| Self::at(tables, *hook)) {
-            all.ports.extend(named.ports);
-            all.port_bounds.extend(named.port_bounds);
-            all.address_bounds.extend(named.address_bounds);
-        }
-        all
-    }
-
     /// Includes the rules for traffic that is forwarded to other devices than `weft0`.
     pub(super) fn for_any_device(tables: &[Table]) -> Self {
         let packet = Packet {
@@ -121,10 +101,8 @@ impl Named {
     fn for_packets(tables: &[Table], hook: Hook, like: &Packet) -> Self {
         let mut ports = BTreeSet::new();
         let mut destinations = BTreeSet::new();
-        // Later packets matter only for the decision to relay IPv6 clients.
-        for (is_v6, is_later) in [(false, false), (true, false), (true, true)] {
+        for is_v6 in [false, true] {
             let packet = Packet {
-                is_later,
                 is_v6,
                 ..like.clone()
             };
@@ -148,7 +126,7 @@ impl Named {
             is_v6: port.vip.is_ipv6(),
             proto: port.published.proto,
             vip: self.address_class(port.vip),
-            ports: ports.map(|port| lower_bound(&self.port_bounds, port.into())),
+            ports: ports.map(|port| self.port_class(port)),
         }
     }
 
@@ -156,45 +134,34 @@ impl Named {
         lower_bound(&self.address_bounds, aligned(&bytes_of(address)))
     }
 
-    /// Returns the host's IPv6 addresses, in groups that all rules treat alike. A client can use
-    /// each of them through any device.
-    pub(super) fn address_groups(&self, devices: &[Device]) -> Vec<Vec<IpAddr>> {
-        let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for ip in devices.iter().flat_map(Device::ips).filter(IpAddr::is_ipv6) {
-            groups.entry(self.address_class(ip)).or_default().push(ip);
+    /// Splits ports into the parts that rules distinguish.
+    pub(super) fn parts(&self, ports: Span) -> Vec<Span> {
+        let inner = u128::from(ports.first) + 1..u128::from(ports.last) + 1;
+        let mut parts = vec![ports];
+        for first in self.port_bounds.range(inner).map(|bound| *bound as u16) {
+            if let Some(previous) = parts.last_mut() {
+                previous.last = first - 1;
+            }
+            parts.push(Span { first, ..ports });
         }
-        groups.into_values().collect()
-    }
-
-    /// Returns one address from each part of an IPv6 network that rules distinguish.
-    pub(super) fn destinations_in(&self, net: IpNet) -> Vec<IpAddr> {
-        let [first, last] = [net.network(), net.broadcast()].map(|ip| aligned(&bytes_of(ip)));
-        let bounds = self.address_bounds.range(first..=last).chain([&first]);
-        bounds.map(|bits| Ipv6Addr::from(*bits).into()).collect()
-    }
-
-    /// Splits a range into the parts that rules distinguish.
-    pub(super) fn split(&self, port: &Forwarded) -> Vec<Forwarded> {
-        let (first, last) = port.ports();
-        let mut parts = Vec::new();
-        let mut rest = port.clone();
-        for bound in self.port_bounds.range(first + 1..last + 1) {
-            let first = *bound as u16;
-            let next = Forwarded {
-                published: Span {
-                    first,
-                    ..port.published
-                },
-                vip_port: first,
-                target: first,
-                ..*port
-            };
-            rest.published.last = first - 1;
-            parts.push(rest);
-            rest = next;
-        }
-        parts.push(rest);
         parts
+    }
+
+    /// Returns a number that is equal for ports that all rules treat alike.
+    pub(super) fn port_class(&self, port: u16) -> u16 {
+        lower_bound(&self.port_bounds, port.into()) as u16
+    }
+
+    /// Also distinguishes these ports from their neighbours.
+    pub(super) fn add_bounds(&mut self, all: impl Iterator<Item = Span>) {
+        let bounds = all.flat_map(|ports| [u128::from(ports.first), u128::from(ports.last) + 1]);
+        self.port_bounds.extend(bounds);
+    }
+
+    /// Like [`Self::parts`], for a published port or range.
+    pub(super) fn split(&self, port: &Forwarded) -> Vec<Forwarded> {
+        let parts = self.parts(port.published).into_iter();
+        parts.map(|ports| port.part(ports)).collect()
     }
 
     /// Groups ports by their class. Returns one port of each class, and the numbers of all.
@@ -232,6 +199,18 @@ pub(super) struct Forms {
 }
 
 impl Forwarded {
+    /// Returns the part with these published ports.
+    #[must_use]
+    pub fn part(&self, published: Span) -> Self {
+        let nth = published.first - self.published.first;
+        Self {
+            published,
+            vip_port: self.vip_port + nth,
+            target: self.target + nth,
+            ..*self
+        }
+    }
+
     pub(super) fn forms(&self, from: Option<&Device>, needs: &Needs) -> Forms {
         let packet = |port, alias| Packet {
             from_index: Some(from.map_or(0, |device| device.index)),
@@ -268,23 +247,6 @@ impl Forwarded {
     }
 }
 
-/// Returns the packet of an IPv6 client to a socket of the host.
-pub(super) fn to_socket(device: Option<&Device>, address: Option<IpAddr>, ports: Span) -> Packet {
-    Packet {
-        from: Some(
-            device
-                .map_or(OTHER_DEVICE, |device| &device.name)
-                .to_owned(),
-        ),
-        from_index: Some(device.map_or(0, |device| device.index)),
-        is_v6: true,
-        destination: address,
-        port: Some((ports.proto.number(), ports.first)),
-        original_port: Some(ports.first),
-        ..Packet::default()
-    }
-}
-
 pub(super) fn admitted(tables: &[Table], hook: Hook, packet: &Packet) -> Ranges {
     let fates = fates(tables, hook, packet).into_iter();
     fates.fold(Ranges::all(), |clients, (_, fate)| {
@@ -306,12 +268,7 @@ fn meets_opaque_rule(tables: &[Table], needs: &Needs, port: &Forwarded) -> bool 
 }
 
 impl Protection {
-    pub(crate) fn of(
-        tables: &[Table],
-        needs: &Needs,
-        devices: &[Device],
-        relayed: BTreeSet<Span>,
-    ) -> Self {
+    pub(crate) fn of(tables: &[Table], needs: &Needs, devices: &[Device]) -> Self {
         if tables.is_empty() {
             return Self::default();
         }
@@ -335,7 +292,7 @@ impl Protection {
         }
 
         let groups = named.groups(moved.into_iter());
-        let forward = entrances(devices, &[], |device, _| {
+        let forward = entrances(devices, |device| {
             limits(&groups, |port| {
                 let Forms { seen, applied } = port.forms(device, needs);
                 let clients = admitted(tables, Hook::Forward, &applied);
@@ -345,85 +302,11 @@ impl Protection {
         });
 
         Self {
-            input: input_entrances(&without_forward_bans(tables), needs, devices, &relayed),
-            relay: relay_entrances(tables, needs, devices, &relayed),
-            relayed,
             forward,
             docker_user: docker_user_entrances(tables, needs, devices),
             renumbered,
         }
     }
-}
-
-fn numbers(ports: &BTreeSet<Span>, proto: Proto) -> Ranges {
-    let ports = ports.iter().filter(|ports| ports.proto == proto);
-    ports
-        .map(|ports| (ports.first.into(), ports.last.into()))
-        .collect()
-}
-
-/// Reduces groups of ports to these numbers.
-fn restrict(groups: &mut Vec<(Forwarded, Ranges)>, wanted: impl Fn(Proto) -> Ranges) {
-    for (port, numbers) in groups.iter_mut() {
-        *numbers = numbers.intersection(&wanted(port.published.proto));
-    }
-    groups.retain(|(_, numbers)| !numbers.is_empty());
-}
-
-fn relay_entrances(
-    tables: &[Table],
-    needs: &Needs,
-    devices: &[Device],
-    relayed: &BTreeSet<Span>,
-) -> Vec<Entrance> {
-    if relayed.is_empty() {
-        return Vec::new();
-    }
-
-    let named = Named::at(tables, Hook::Forward);
-    let at = |address: Option<IpAddr>| {
-        needs
-            .published_ipv6()
-            .filter(move |port| port.address == address)
-    };
-    let addresses = needs.published_ipv6().filter_map(|port| port.address);
-    let addresses: BTreeSet<_> = addresses.collect();
-    let addresses: Vec<_> = addresses.into_iter().map(|ip| vec![ip]).collect();
-    entrances(devices, &addresses, |device, address| {
-        // A port at one address takes precedence over the same port at all addresses.
-        let own = at(address).map(|port| port.published).collect();
-        let mut groups = named.groups(at(None));
-        restrict(&mut groups, |proto| numbers(&own, proto).complement());
-        groups.extend(named.groups(at(address)));
-        restrict(&mut groups, |proto| numbers(relayed, proto));
-
-        limits(&groups, |port| {
-            let Forms { seen, applied } = port.forms(device, needs);
-            let clients = admitted(tables, Hook::Forward, &seen);
-            clients.intersection(&admitted(tables, Hook::Forward, &applied))
-        })
-    })
-}
-
-fn input_entrances(
-    tables: &[Table],
-    needs: &Needs,
-    devices: &[Device],
-    relayed: &BTreeSet<Span>,
-) -> Vec<Entrance> {
-    let named = Named::at(tables, Hook::Input);
-    let mut groups = named.groups(needs.published_ipv6());
-    restrict(&mut groups, |proto| numbers(relayed, proto).complement());
-    entrances(
-        devices,
-        &named.address_groups(devices),
-        |device, address| {
-            limits(&groups, |port| {
-                let packet = to_socket(device, address, port.published);
-                admitted(tables, Hook::Input, &packet)
-            })
-        },
-    )
 }
 
 fn docker_user_entrances(tables: &[Table], needs: &Needs, devices: &[Device]) -> Vec<Entrance> {
@@ -440,7 +323,7 @@ fn docker_user_entrances(tables: &[Table], needs: &Needs, devices: &[Device]) ->
     }
 
     let groups = Named::at(&unlinked, Hook::Forward).groups(needs.published.iter());
-    entrances(devices, &[], |device, _| {
+    entrances(devices, |device| {
         limits(&groups, |port| {
             admitted(&unlinked, Hook::Forward, &port.forms(device, needs).applied)
         })
@@ -468,39 +351,18 @@ fn limits(groups: &[(Forwarded, Ranges)], clients: impl Fn(&Forwarded) -> Ranges
         .collect()
 }
 
-/// Returns the entrances whose limits differ from those of the more general entrances after them.
-fn entrances(
-    devices: &[Device],
-    address_groups: &[Vec<IpAddr>],
-    limits: impl Fn(Option<&Device>, Option<IpAddr>) -> Vec<Limit>,
-) -> Vec<Entrance> {
-    let by_address = |device| {
-        let elsewhere = limits(device, None);
-        let mut found = Vec::new();
-        for group in address_groups {
-            let here = limits(device, group.first().copied());
-            if here != elsewhere {
-                found.extend(group.iter().map(|ip| (Some(*ip), here.clone())));
-            }
-        }
-        found.push((None, elsewhere));
-        found
+/// Returns the entrances whose limits differ from the general ones, and then these.
+fn entrances(devices: &[Device], limits: impl Fn(Option<&Device>) -> Vec<Limit>) -> Vec<Entrance> {
+    let entrance = |device: Option<&Device>| Entrance {
+        device: device.cloned(),
+        limits: limits(device),
     };
 
-    let general = by_address(None);
+    let general = entrance(None);
     let cards = devices.iter().filter(|device| !device.is_loopback);
-    let special = cards
-        .map(|device| (Some(device), by_address(Some(device))))
-        .filter(|(_, own)| *own != general);
-
-    let mut found = Vec::new();
-    for (device, own) in special.chain([(None, general.clone())]) {
-        found.extend(own.into_iter().map(|(address, limits)| Entrance {
-            device: device.cloned(),
-            address,
-            limits,
-        }));
-    }
+    let mut found: Vec<_> = cards.map(Some).map(entrance).collect();
+    found.retain(|own| own.limits != general.limits);
+    found.push(general);
     found.pop_if(|last| last.limits.is_empty());
     found
 }

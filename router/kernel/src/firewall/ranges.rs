@@ -15,11 +15,6 @@ impl Ranges {
         Self::between(0, u128::MAX)
     }
 
-    /// Returns all IPv6 addresses except the link-local and multicast ones, and those between them.
-    pub(crate) fn routable_ipv6() -> Self {
-        Self::between(0, aligned(&[0xfe, 0x80]) - 1)
-    }
-
     pub(crate) fn between(first: u128, last: u128) -> Self {
         [(first, last)].into_iter().collect()
     }

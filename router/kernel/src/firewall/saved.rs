@@ -1,12 +1,20 @@
 //! Parses the output of `iptables-save`, the only stable form of iptables-legacy rules.
 
-use super::packet::{STATE_DNAT, STATE_ESTABLISHED, STATE_NEW};
+use super::packet::{IPTABLES_UNTRACKED, STATE_DNAT, STATE_ESTABLISHED, STATE_NEW};
 use super::ranges::Ranges;
 use super::table::{Base, Hook, Table, TableFamily};
 use super::{Chains, Expression, Field, Rule, Verdict, padded_name};
 
 /// Extensions whose conditions are all in their options.
-const KNOWN_MATCHES: [&str; 6] = ["comment", "conntrack", "multiport", "state", "tcp", "udp"];
+const KNOWN_MATCHES: [&str; 7] = [
+    "addrtype",
+    "comment",
+    "conntrack",
+    "multiport",
+    "state",
+    "tcp",
+    "udp",
+];
 
 /// Parses the table `filter`. Lines that are neither chains nor rules are ignored.
 pub(crate) fn parse(family: TableFamily, text: &str) -> Table {
@@ -111,6 +119,10 @@ fn expressions(words: &[&str], known: &Chains) -> Vec<Expression> {
                 vec![0],
                 value() == "REPLY",
             )),
+            "--dst-type" => {
+                let has_local = value().split(',').any(|kind| kind == "LOCAL");
+                expressions.extend(Expression::destination_types(has_local, is_not))
+            }
             "--rt-type" => expressions.push(Expression::never()),
             "--match-set" if is_not => expressions.push(Expression::NotListed),
             "-j" | "-g" => {
@@ -141,6 +153,7 @@ fn states(list: &str) -> u32 {
         "NEW" => STATE_NEW,
         "ESTABLISHED" => STATE_ESTABLISHED,
         "DNAT" => STATE_DNAT,
+        "UNTRACKED" => IPTABLES_UNTRACKED,
         _ => 0,
     });
     bits.sum()

@@ -40,6 +40,7 @@ pub(crate) enum Hook {
     Input,
     Forward,
     Output,
+    Postrouting,
     NatPostrouting,
     Elsewhere,
 }
@@ -111,11 +112,6 @@ impl Table {
             _ if self.name == "firewalld" => Owner::Firewalld,
             _ => Owner::Nftables,
         }
-    }
-
-    /// Whether weft can add rules for incoming traffic.
-    pub(super) fn takes_input_rules(&self) -> bool {
-        !self.is_legacy && self.owner() != Owner::Firewalld
     }
 
     pub(super) fn iptables(&self) -> &'static str {

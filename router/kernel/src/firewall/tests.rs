@@ -1,3 +1,5 @@
+mod incoming;
+
 use weft_model::Proto;
 use weft_model::objects::Span;
 use weft_model::warning::Classified;
@@ -5,13 +7,12 @@ use weft_model::warning::Classified;
 use super::advice::BootFiles;
 use super::diagnosis::{Diagnosis, FirewallReport};
 use super::evaluate::Checks;
-use super::needs::{Device, Forwarded, Needs, RelaySocket};
+use super::needs::{Device, Forwarded, Input, Needs};
 use super::openings::Openings;
 use super::published::Protection;
-use super::relaying::Relaying;
 use super::table::{Table, TableFamily};
 use super::*;
-use crate::warning::{Hindrance, KernelWarning};
+use crate::warning::KernelWarning;
 
 /// Parses iptables rules that are separated by semicolons. `policy` is that of `FORWARD`.
 fn table(policy: &str, rules: &str) -> Table {
@@ -29,7 +30,6 @@ fn uplink() -> [Device; 1] {
         index: 2,
         is_uplink: true,
         is_loopback: false,
-        is_bridge: false,
         addresses: vec![
             "198.51.100.1/24".parse().unwrap(),
             "2001:db8::1/64".parse().unwrap(),
@@ -221,7 +221,7 @@ fn publishing(vip: &str) -> Needs {
         vip: vip.parse().unwrap(),
         vip_port: 8080,
         target: 80,
-        listener: RelaySocket::AtPort,
+        input: Input::Judged,
     };
     Needs {
         forwards: true,
@@ -229,47 +229,6 @@ fn publishing(vip: &str) -> Needs {
         published: vec![port],
         ranges: ["10.32.0.0/12", "fd00::/64"].map(|net| net.parse().unwrap()),
         ..Needs::default()
-    }
-}
-
-fn unrelayed(tables: &[Table], needs: &Needs, devices: &[Device]) -> Protection {
-    Protection::of(tables, needs, devices, BTreeSet::new())
-}
-
-#[test]
-fn ipv6_clients_are_those_that_input_admits() {
-    let office = Ranges::of_net("fd01::/64".parse().unwrap());
-    for (rules, expected) in [
-        ("INPUT -p tcp --dport 8080 -j ACCEPT; INPUT -j DROP", None),
-        ("INPUT --match-set bans src -j DROP", None),
-        ("INPUT -s fd01::/64 -j DROP", Some(office.complement())),
-        (
-            "INPUT -j mine; mine -s fd01::/64 -j RETURN; mine -j DROP",
-            Some(office.clone()),
-        ),
-        (
-            "INPUT -i eth0 -d 2001:db8::1/128 ! -s fd01::/64 -j DROP",
-            Some(office),
-        ),
-        (
-            "INPUT ! --match-set staff src -j DROP",
-            Some(Ranges::default()),
-        ),
-        (
-            "INPUT --mark 1 -j ACCEPT; INPUT -j DROP",
-            Some(Ranges::default()),
-        ),
-    ] {
-        let table = Table {
-            family: TableFamily::Ip6,
-            ..table("ACCEPT", rules)
-        };
-        let protection = unrelayed(&[table], &publishing("fd00::1"), &uplink());
-        let clients = protection
-            .input
-            .first()
-            .map(|first| first.limits[0].clients.clone());
-        assert_eq!(clients, expected, "{rules}");
     }
 }
 
@@ -288,7 +247,7 @@ fn packets_are_renumbered_only_for_rules_that_need_it() {
         ("--dport 443 -m set --match-set bans src -j DROP", false),
     ] {
         let table = table("ACCEPT", &format!("FORWARD -p tcp {rule}"));
-        let protection = unrelayed(&[table], &publishing("10.47.0.2"), &uplink());
+        let protection = Protection::of(&[table], &publishing("10.47.0.2"), &uplink());
         assert_eq!(!protection.renumbered.is_empty(), expected, "{rule}");
     }
 }
@@ -302,7 +261,7 @@ fn diagnose(table: Table, needs: &Needs, devices: &[Device], saved: &str) -> Fir
     let tables = [table];
     let files = BootFiles(vec![("/etc/iptables/rules.v4", saved.to_owned())]);
     let mut diagnosis = Diagnosis::new(&tables, devices, &files);
-    diagnosis.check(needs, &Relaying::of(&tables, needs, devices));
+    diagnosis.check(needs);
     diagnosis.report
 }
 
@@ -389,7 +348,7 @@ fn drops_for_both_numbers_of_a_port_apply() {
             Some(&Ranges::default()),
         ),
     ] {
-        let found = unrelayed(
+        let found = Protection::of(
             &[table("ACCEPT", &rules)],
             &publishing("10.47.0.2"),
             &uplink(),
@@ -417,72 +376,6 @@ fn table6(rules: &str) -> Table {
         family: TableFamily::Ip6,
         ..table("ACCEPT", rules)
     }
-}
-
-#[test]
-fn a_drop_for_another_device_s_address_applies() {
-    let [uplink] = uplink();
-    let lo = Device {
-        is_loopback: true,
-        addresses: vec!["fd07::1/128".parse().unwrap()],
-        ..Device::default()
-    };
-    let tables = [table6("INPUT -d fd07::1/128 -j DROP")];
-    let found = unrelayed(&tables, &publishing("fd00::1"), &[uplink, lo]).input;
-    assert_eq!(found.len(), 1);
-    assert_eq!(found[0].device, None);
-    assert_eq!(found[0].address, "fd07::1".parse().ok());
-}
-
-#[test]
-fn ipv6_clients_are_relayed_only_if_an_unknown_condition_decides() {
-    for (rules, is_relayed) in [
-        ("INPUT --match-set bans src -j DROP", true),
-        ("INPUT --match-set bans src -j mine; mine -j DROP", true),
-        ("INPUT -m limit -j ACCEPT; INPUT -j DROP", true),
-        ("INPUT -j NFQUEUE", true),
-        ("INPUT --ctstate NEW -j ACCEPT; INPUT -j DROP", true),
-        ("INPUT --match-set bans src --dport 22 -j DROP", false),
-        ("INPUT --match-set bans src -j DROP; INPUT -j DROP", false),
-        ("INPUT --mark 1 -j ACCEPT", false),
-        ("INPUT -m limit -j mine; mine -j LOG; INPUT -j DROP", false),
-        ("INPUT -m rt --rt-type 0 -j DROP", false),
-    ] {
-        let found = Relaying::of(&[table6(rules)], &publishing("fd00::1"), &uplink());
-        assert_eq!(
-            (found.is_used(), found.is_hindered()),
-            (is_relayed, false),
-            "{rules}"
-        );
-    }
-}
-
-#[test]
-fn a_port_that_the_daemon_can_not_relay_is_a_note() {
-    for (rule, expected) in [
-        (
-            "FORWARD --match-set others src -j DROP",
-            Hindrance::ForwardRule,
-        ),
-        ("FORWARD -d fd00::7/128 -j DROP", Hindrance::ForwardRule),
-        ("INPUT -i weft0 -j DROP", Hindrance::RelayDropped),
-    ] {
-        let table = table6(&format!("INPUT --match-set bans src -j DROP; {rule}"));
-        let notes = diagnose(table, &publishing("fd00::1"), &uplink(), "").notes;
-        assert!(
-            matches!(notes[..], [KernelWarning::InputRuleSkipped { why, .. }] if why == expected),
-            "{rule}: {notes:?}"
-        );
-    }
-}
-
-#[test]
-fn replies_to_the_relay_are_accepted_before_a_shortcut_to_the_policy() {
-    let mut table = table6("INPUT -i lo -j ACCEPT; INPUT -g mine");
-    table.bases[1].drops = true;
-    let mut openings = Openings::default();
-    openings.admit_relay(&table, "fd00::/64".parse().unwrap());
-    assert_eq!(openings.wanted.first().unwrap().0.rule, Some(2));
 }
 
 #[test]
@@ -524,61 +417,20 @@ fn neither_advice_nor_replies_void_a_ban_through_a_shared_chain() {
 }
 
 #[test]
-fn a_forward_drop_limits_relayed_clients_only_at_its_port_s_address() {
-    let mut needs = publishing("fd00::1");
-    let address = "2001:db8::b".parse().ok();
-    let database = Forwarded {
-        address,
-        target: 5432,
-        ..needs.published[0].clone()
-    };
-    let relayed = [database.published].into();
-    needs.published.push(database);
-
-    let tables = [table6("FORWARD -p tcp --dport 5432 -j DROP")];
-    let found = Protection::of(&tables, &needs, &uplink(), relayed).relay;
-    assert_eq!(found.len(), 1);
-    assert_eq!((found[0].address, found[0].limits.len()), (address, 1));
-}
-
-#[test]
-fn a_bridged_uplink_is_named_as_the_hindrance() {
-    let mut needs = publishing("fd00::1");
-    needs.published[0].listener = RelaySocket::AtOtherPort;
-    let mut devices = uplink();
-    devices[0].is_bridge = true;
-    let tables = [table6("INPUT --match-set bans src -j DROP")];
-    let notes = Relaying::of(&tables, &needs, &devices).notes();
-    assert!(notes[0].to_string().contains("is a bridge"), "{notes:?}");
-}
-
-#[test]
 fn closed_ipv6_is_a_warning_on_a_host_without_ipv4() {
     let warnings = |devices: &[Device]| {
-        diagnose(table6("INPUT -j DROP"), &publishing("fd00::1"), devices, "").warnings
+        diagnose(
+            table6("FORWARD --ctstate NEW -i eth0 -j DROP"),
+            &publishing("fd00::1"),
+            devices,
+            "",
+        )
+        .warnings
     };
     let mut devices = uplink();
     assert_eq!(warnings(&devices), []);
     devices[0].addresses.remove(0);
     assert_eq!(warnings(&devices).len(), 1);
-}
-
-#[test]
-fn advice_covers_the_closed_part_of_a_range() {
-    let mut needs = publishing("fd00::1");
-    needs.published[0].published.last = 8089;
-    needs.published[0].target = 8080;
-    let notes = diagnose(
-        table6("INPUT --dport 8080 -j ACCEPT; INPUT -j DROP"),
-        &needs,
-        &uplink(),
-        "",
-    )
-    .notes;
-    assert_eq!(
-        notes[0].remedy().unwrap().to_string(),
-        "ip6tables -I INPUT 2 -s 2001:db8::/32 -p tcp --dport 8081:8089 -j ACCEPT"
-    );
 }
 
 #[test]
@@ -618,40 +470,6 @@ fn only_source_nat_makes_a_network_masqueraded() {
 }
 
 #[test]
-fn a_drop_for_the_uplink_closes_a_relayed_port_but_not_weft_s_own() {
-    let ports = [(Proto::Tcp, 8080)].into();
-    for (device, relayed) in [("eth0", 1), ("eth1", 0)] {
-        let tables = [table("ACCEPT", &format!("INPUT -i {device} -j DROP"))];
-        let (devices, files) = (uplink(), BootFiles::default());
-        let mut diagnosis = Diagnosis::new(&tables, &devices, &files);
-        diagnosis.check_ports(&ports);
-        assert_eq!(diagnosis.report.warnings, []);
-        diagnosis.check_relayed_ports(&ports);
-        assert_eq!(diagnosis.report.warnings.len(), relayed, "{device}");
-    }
-}
-
-#[test]
-fn a_list_of_clients_in_input_restricts_a_port_and_a_ban_does_not() {
-    let only_local = "INPUT -j mine; mine --dst-type LOCAL -j RETURN; mine -j DROP";
-    for (rules, is_restricted) in [
-        ("INPUT -i eth0 -j DROP", true),
-        ("INPUT ! -s 192.0.2.0/24 --dport 8080 -j DROP", true),
-        (
-            "INPUT -s 192.0.2.0/24 --dport 8080 -j ACCEPT; INPUT -j DROP",
-            true,
-        ),
-        ("INPUT --dport 8080 -j ACCEPT; INPUT -j DROP", false),
-        ("INPUT -s 192.0.2.7/32 -j DROP", false),
-        (only_local, false),
-    ] {
-        let ports = [(Proto::Tcp, 8080)].into();
-        let found = bypassed::restricted_by_input(&[table("ACCEPT", rules)], &uplink(), &ports);
-        assert_eq!(!found.is_empty(), is_restricted, "{rules}");
-    }
-}
-
-#[test]
 fn weft_applies_docker_user_of_iptables_legacy_until_docker_links_it() {
     let list = "DOCKER-USER -s 192.0.2.0/24 -j RETURN; DOCKER-USER -i eth0 --dport 80 -j DROP";
     let clients = |rules: &str, is_legacy| {
@@ -659,7 +477,7 @@ fn weft_applies_docker_user_of_iptables_legacy_until_docker_links_it() {
             is_legacy,
             ..table("ACCEPT", rules)
         }];
-        let found = unrelayed(&tables, &publishing("10.47.0.2"), &uplink());
+        let found = Protection::of(&tables, &publishing("10.47.0.2"), &uplink());
         found
             .docker_user
             .first()

@@ -9,5 +9,6 @@ pub(crate) mod nat_keepalive;
 pub(crate) mod openings;
 pub(crate) mod ruleset;
 pub(crate) mod split_table;
+pub(crate) mod unfiltered;
 pub(crate) mod vxlan_filter;
 mod xtables;

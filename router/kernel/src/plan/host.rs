@@ -6,15 +6,13 @@ use std::net::IpAddr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use weft_model::host::LocalFacts;
-use weft_model::layout::{
-    GATEWAY_MAC, GATEWAY4, GATEWAY6, HOST_TABLE, HOST_VETH, RELAY_MARK, RELAY_MARK_MASK,
-    RELAY_TABLE,
-};
+use weft_model::layout::{GATEWAY_MAC, GATEWAY4, GATEWAY6, HOST_TABLE, HOST_VETH, LOOP_VETH};
 use weft_model::objects::HostPorts;
 use weft_model::view::View;
 use weft_model::{Proto, claims};
 
 use super::{METRIC_FALLBACK, METRIC_ROUTE, plain_route};
+use crate::filter::first_packet::Gateway;
 use crate::firewall::needs::{Forwarded, Needs};
 use crate::state::{Family, Kernel, MAIN_TABLE, Route, RouteKey, Rule, RuleAction, Selector, Via};
 
@@ -27,6 +25,8 @@ pub struct HostPlan {
     pub is_guarded: bool,
     /// Whether the kernel supports IPv6.
     pub ipv6: bool,
+    /// Routes, ip rules and neighbours of the [`FirstPacketLoop`](crate::FirstPacketLoop).
+    pub of_loop: Kernel,
     pub(crate) needs: Needs,
     /// The cluster's IPv4 and IPv6 ranges. They contain all destinations of the routes.
     range4: Ipv4Net,
@@ -59,12 +59,6 @@ pub fn plan_host(view: &View, local: &LocalFacts) -> HostPlan {
         let source = local.host_ip.map(|ip| IpAddr::from(view.plan.v6(ip)));
         add_cluster_routes(&mut kernel, [range6.into()], GATEWAY6.into(), source);
     }
-    if local.publishing.relayed {
-        add_relay_route(&mut kernel, Ipv4Net::default().into());
-        if local.ipv6 {
-            add_relay_route(&mut kernel, Ipv6Net::default().into());
-        }
-    }
 
     let forwards = !local.publishing.ports.is_empty()
         || !local.veths.is_empty()
@@ -88,31 +82,45 @@ pub fn plan_host(view: &View, local: &LocalFacts) -> HostPlan {
         kernel,
         is_guarded: true,
         ipv6: local.ipv6,
+        of_loop: Kernel::default(),
         needs,
         range4: view.plan.range,
         range6,
     }
 }
 
-/// Delivers packets with the relay mark to the daemon's sockets, whatever their destination address
-/// is.
-fn add_relay_route(kernel: &mut Kernel, to: IpNet) {
-    let key = RouteKey {
-        table: RELAY_TABLE,
-        to,
-        metric: METRIC_ROUTE,
-    };
-    kernel.routes.insert(key, plain_route(Via::Local));
+/// Plans the routes and neighbours of [`LOOP_VETH`]. `by_rules`: the families in which other
+/// programs have ip rules, which must not catch the gateways.
+pub(crate) fn plan_loop(gateways: &[Gateway], ipv6: bool, by_rules: &BTreeSet<Family>) -> Kernel {
+    let mut kernel = Kernel::default();
+    for &family in Family::available(ipv6) {
+        let is_v6 = family == Family::V6;
+        let mut table = MAIN_TABLE;
+        if by_rules.contains(&family) {
+            table = HOST_TABLE;
+            kernel.rules.insert(Rule {
+                family,
+                priority: HOST_TABLE,
+                selector: Selector::To(Gateway::network(is_v6)),
+                action: RuleAction::Lookup(HOST_TABLE),
+            });
+        }
 
-    kernel.rules.insert(Rule {
-        family: Family::of_net(&to),
-        priority: RELAY_TABLE,
-        selector: Selector::Mark {
-            mark: RELAY_MARK,
-            mask: RELAY_MARK_MASK,
-        },
-        action: RuleAction::Lookup(RELAY_TABLE),
-    });
+        for gateway in gateways {
+            let address = gateway.address(is_v6);
+            let key = RouteKey {
+                table,
+                to: address.into(),
+                metric: METRIC_ROUTE,
+            };
+            let route = plain_route(Via::Device(LOOP_VETH.into()));
+            kernel.routes.insert(key, route);
+            kernel
+                .neighbours
+                .insert((LOOP_VETH.into(), address), gateway.mac());
+        }
+    }
+    kernel
 }
 
 fn add_cluster_routes(
@@ -164,11 +172,6 @@ impl HostPlan {
         self
     }
 
-    /// Adds the route for replies to IPv6 clients that the daemon relays.
-    pub fn relay_ipv6(&mut self) {
-        add_relay_route(&mut self.kernel, Ipv6Net::default().into());
-    }
-
     /// Returns the plan adapted to other programs' routing. If a family has routes or ip rules that
     /// could take precedence, weft's routes move to their own table, with a rule before all others.
     /// This is avoided otherwise: the first additional ip rule in a namespace makes the kernel
@@ -200,6 +203,11 @@ impl HostPlan {
                 action: RuleAction::Lookup(HOST_TABLE),
             });
         }
+
+        let of_loop = self.of_loop.clone();
+        kernel.routes.extend(of_loop.routes);
+        kernel.rules.extend(of_loop.rules);
+        kernel.neighbours.extend(of_loop.neighbours);
         kernel
     }
 

@@ -9,7 +9,7 @@ use super::{Application, Service, Span};
 use crate::command;
 use crate::wire;
 
-/// Longest range that the daemon relays with `--respect-firewall`. Each port needs a listener.
+/// Longest range of UDP ports that the daemon relays at a loopback address. Each needs a socket.
 pub const MAX_RELAYED: u16 = 256;
 
 /// Ports that the writer serves for nobody (kind 137).
@@ -48,7 +48,7 @@ pub enum Obstacle {
     UnknownProgram,
     /// The application for which the port is reserved does not run.
     Reserved(Application),
-    /// The range has more than [`MAX_RELAYED`] ports.
+    /// The range has more than [`MAX_RELAYED`] ports. Only hosts with 0.7.0 write it.
     TooLong,
     /// Other containers have these ports of the virtual address that all containers share.
     NoRoom,
@@ -184,7 +184,7 @@ impl fmt::Display for ClosedPorts {
             ),
             Obstacle::TooLong => write!(
                 f,
-                "with --respect-firewall, a range can have at most {MAX_RELAYED} ports"
+                "with weft 0.7.0 and respect-firewall, a range can have at most {MAX_RELAYED} ports"
             ),
             Obstacle::NoRoom => write!(
                 f,

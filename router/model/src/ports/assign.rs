@@ -6,9 +6,7 @@ use std::net::IpAddr;
 
 use super::ranking::Contest;
 use super::{Claim, HostFacts, PortTable, Refusal, Refused};
-use crate::objects::{
-    Application, ClosedPorts, MAX_RELAYED, Obstacle, PortReservation, Published, Span,
-};
+use crate::objects::{Application, ClosedPorts, Obstacle, PortReservation, Published, Span};
 
 /// Decides about all claims on one host. Their order is irrelevant.
 pub fn assign<'a>(claims: &[Claim<'a>], host: &HostFacts) -> PortTable<'a> {
@@ -115,9 +113,7 @@ impl Piece<'_, '_> {
         }
 
         let service = claim.by.service;
-        let obstacle = if self.host.is_relayed && claim.place.count > MAX_RELAYED {
-            Obstacle::TooLong
-        } else if service.is_routed() || !self.host.is_own {
+        let obstacle = if service.is_routed() || !self.host.is_own {
             return None;
         } else if service.is_of_containers() {
             Obstacle::NoRoom

@@ -148,6 +148,17 @@ impl<'a> Claimant<'a> {
         self.service.stays_on_host().then(hosts)
     }
 
+    /// Whether the claims are for all hosts, or for this one.
+    pub(super) fn may_be_served_on(&self, host: NodeId) -> bool {
+        !self.service.stays_on_host() || self.runs_on(host)
+    }
+
+    /// Whether it is a pod, whose `hostPort` bypasses the rules for incoming traffic as with
+    /// Kubernetes' portmap plugin.
+    pub fn is_host_port_of_pod(&self) -> bool {
+        self.service.stays_on_host() && self.containers().iter().any(|e| e.is_pod())
+    }
+
     /// Whether it has a container whose names and project are known.
     pub fn is_described(&self) -> bool {
         self.containers().iter().any(|e| e.is_described())

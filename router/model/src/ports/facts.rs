@@ -40,8 +40,6 @@ pub struct HostFacts {
     pub closed: Vec<ClosedPorts>,
     /// Names of programs that hold ports only for the cluster's containers, and get no reservation.
     pub runtimes: BTreeSet<String>,
-    /// The daemon relays all clients (`--respect-firewall`).
-    pub is_relayed: bool,
 }
 
 impl HostFacts {
@@ -65,7 +63,6 @@ impl HostFacts {
             starts: Starts::default(),
             closed: closed.collect(),
             runtimes: BTreeSet::new(),
-            is_relayed: false,
         }
     }
 

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use super::firewall::{Restriction, Verdict};
 use super::{Claim, PortTable, Refusal};
 use crate::objects::{Obstacle, Published, Span};
 use crate::public::is_public;
@@ -68,6 +69,9 @@ pub struct Opening {
     /// The only addresses at which the host serves a port that is published at all addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub only_at: Vec<IpAddr>,
+    /// Absent if the host's firewall admits all clients. Only [`HostRow::behind_firewall`] sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub firewall: Option<Verdict>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -78,6 +82,9 @@ pub struct Closure {
     /// The port is closed only at this address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<IpAddr>,
+    /// Present with the code [`FIREWALL`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub firewall: Option<Verdict>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -95,7 +102,57 @@ pub struct HostRow {
     pub state: PortState,
 }
 
+impl PortRow {
+    /// Returns the hosts whose firewalls restrict the ports.
+    pub fn verdicts(&self) -> impl Iterator<Item = (&str, &Verdict)> {
+        let open = self.open_on.iter().map(|on| (&on.host, &on.state.firewall));
+        let closed = self.closed_on.iter();
+        let all = open.chain(closed.map(|on| (&on.host, &on.state.firewall)));
+        all.filter_map(|(host, verdict)| Some((host.as_str(), verdict.as_ref()?)))
+    }
+}
+
 impl HostRow {
+    /// Splits the row into the parts that the host's firewall treats alike.
+    pub fn behind_firewall(self, restrictions: &[Restriction]) -> Vec<Self> {
+        let PortState::Open(opening) = &self.state else {
+            return vec![self];
+        };
+        let part = |ports, state| Self {
+            publication: Publication {
+                ports,
+                ..self.publication.clone()
+            },
+            state,
+        };
+
+        let mut parts = Vec::new();
+        for Restriction { place, verdict } in restrictions {
+            let shared = place.ports.shared(&self.publication.ports);
+            let Some(ports) = shared.filter(|_| place.address == self.publication.address) else {
+                continue;
+            };
+            let firewall = Some(verdict.clone());
+            let state = if verdict.is_closed() {
+                PortState::Closed(Closure {
+                    firewall,
+                    ..Closure::new(FIREWALL, "the firewall")
+                })
+            } else {
+                PortState::Open(Opening {
+                    firewall,
+                    ..opening.clone()
+                })
+            };
+            parts.push(part(ports, state));
+        }
+
+        let restricted = parts.iter().map(|row| row.publication.ports).collect();
+        let rest = self.publication.ports.without(restricted).into_iter();
+        parts.extend(rest.map(|ports| part(ports, self.state.clone())));
+        parts
+    }
+
     /// Returns the row of a host for which a NAT has these public addresses.
     fn behind(&self, outside: &[IpAddr]) -> Self {
         let mut row = self.clone();
@@ -160,6 +217,8 @@ pub fn of_host(
     rows.into_iter().collect()
 }
 
+/// Code of a port that the host's firewall closes for all outside clients.
+pub const FIREWALL: &str = "firewall";
 /// Code of a port at an address that the host does not have.
 pub const NO_ADDRESS: &str = "no-address";
 
@@ -170,6 +229,7 @@ fn opening(claim: &Claim<'_>, addresses: Option<Vec<IpAddr>>, is_public_host: bo
             public: is_public_host,
             nat: false,
             only_at: Vec::new(),
+            firewall: None,
         };
     };
 
@@ -184,6 +244,7 @@ fn opening(claim: &Claim<'_>, addresses: Option<Vec<IpAddr>>, is_public_host: bo
         public,
         nat: false,
         only_at: addresses,
+        firewall: None,
     }
 }
 
@@ -226,6 +287,7 @@ impl Closure {
             code: code.to_owned(),
             reason: reason.into(),
             at: None,
+            firewall: None,
         }
     }
 }

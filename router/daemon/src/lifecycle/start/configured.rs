@@ -88,6 +88,7 @@ impl Joined {
             view,
             attachments,
             docker,
+            exceptions,
             restoring,
         } = self;
         let Context {
@@ -143,8 +144,13 @@ impl Joined {
 
         // Published ports must be known before the first rules replace the old ones, or clients'
         // addresses would be lost.
-        let options = PortOptions::of(config, kernel.relayed_ipv6.clone());
-        let ports = PortServer::new(&view, options, inheritance.placeholders, inheritance.relays);
+        let ports = PortServer::new(
+            &view,
+            PortOptions::of(config),
+            inheritance.placeholders,
+            inheritance.relays,
+            exceptions.following(kernel.firewall.subscribe()),
+        );
         let ports = tokio::sync::Mutex::new(ports);
         let runtime_ports = RuntimePorts::of(&view, &attachments);
         let publishing = PortServer::launch(&ports, &view, &runtime_ports).await;

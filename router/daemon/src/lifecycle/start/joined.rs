@@ -15,6 +15,7 @@ use weft_docker::DockerState;
 use weft_host::config::{UpConfig, kernel_hostname, machine_name};
 use weft_host::core_thread::{Clock, Core, Notice};
 use weft_host::lost;
+use weft_host::publish::ExceptionStore;
 use weft_host::reconcile::host_facts::{addresses, underlay};
 use weft_host::reconcile::thread;
 use weft_host::store::disk::Disk;
@@ -53,6 +54,7 @@ pub(super) struct Joined {
     pub(super) view: Arc<View>,
     pub(super) attachments: Attachments,
     pub(crate) docker: Arc<DockerState>,
+    pub(super) exceptions: ExceptionStore,
     pub(super) restoring: Option<RestoringRoutes>,
 }
 
@@ -106,6 +108,7 @@ impl Connected {
         let disk = Arc::new(disk);
         let attachments = Attachments::restore(&parts.stored);
         let docker = Arc::new(DockerState::restore(&parts.stored));
+        let exceptions = ExceptionStore::restore(&parts.stored, disk.clone(), &config.options);
         log_warnings(&weft_host::containers::warnings(&attachments));
 
         let node = Node::new(
@@ -165,6 +168,7 @@ impl Connected {
             view,
             attachments,
             docker,
+            exceptions,
             restoring,
         })
     }

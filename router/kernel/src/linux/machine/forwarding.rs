@@ -27,7 +27,7 @@ use std::net::IpAddr;
 use netlink_packet_route::link::InfoKind;
 use netlink_packet_route::route::RouteType;
 use serde::{Deserialize, Serialize};
-use weft_model::layout::{HOST_VETH, NFT_TABLE};
+use weft_model::layout::{HOST_VETH, LOOP_VETH, NFT_TABLE};
 
 use crate::filter::Guard;
 use crate::firewall::ranges::Ranges;
@@ -221,7 +221,7 @@ impl Masqueraded {
         for chain in nfnetlink::chains()? {
             let is_of_v6 = chain.family.versions().contains(&true);
             if is_of_v6 && chain.hook == Some(Hook::NatPostrouting) && chain.table != NFT_TABLE {
-                let rules = ruleset::read(chain.family, &chain.table, ruleset::Lists::Short)?;
+                let rules = ruleset::read(chain.family, &chain.table)?;
                 sources.extend(rules.masqueraded(&chain.name).iter());
             }
         }
@@ -345,6 +345,10 @@ fn open_devices(
     Ok(changed)
 }
 
+fn is_own_device(name: &str) -> bool {
+    [HOST_VETH, LOOP_VETH].contains(&name)
+}
+
 /// Returns the devices that may receive replies from outside: those with a route or an address.
 /// (Multipath routes name no device.)
 fn reply_devices(rtnl: &Rtnl) -> io::Result<BTreeSet<String>> {
@@ -357,7 +361,7 @@ fn reply_devices(rtnl: &Rtnl) -> io::Result<BTreeSet<String>> {
     devices.extend(addresses.map(|address| address.device));
 
     let links = rtnl.links()?.into_iter();
-    let others = links.filter(|link| !link.loopback && link.name != HOST_VETH);
+    let others = links.filter(|link| !link.loopback && !is_own_device(&link.name));
     let found = others.filter(|link| devices.contains(&link.index));
     Ok(found.map(|link| link.name).collect())
 }
@@ -366,7 +370,7 @@ fn reply_devices(rtnl: &Rtnl) -> io::Result<BTreeSet<String>> {
 /// advertisements, unless `accept_ra` is 2. So `accept_ra` is set to 2 during the change.
 fn open_all(links: &[Link], state: &mut HostState, save: Save<'_>) -> Result<bool, SwitchError> {
     let mut devices = sysctl::devices("ipv6")?;
-    devices.retain(|device| device != HOST_VETH);
+    devices.retain(|device| !is_own_device(device));
 
     let mut before = BTreeMap::new();
     let mut listening = Vec::new();
@@ -469,7 +473,7 @@ fn guarded_devices(
 ) -> io::Result<BTreeMap<u32, String>> {
     let mut found = BTreeMap::new();
     let links = rtnl.links()?.into_iter();
-    let links = links.filter(|link| !link.loopback && link.name != HOST_VETH);
+    let links = links.filter(|link| !link.loopback && !is_own_device(&link.name));
     for link in links.filter(|link| devices.contains(&link.name)) {
         let name = match family {
             Family::V4 => own_switch(family, &link.name),

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
@@ -14,14 +15,16 @@ use weft_model::Proto;
 use weft_model::carrier::VxlanView;
 use weft_model::host::Tracked;
 use weft_model::in_use::InUse;
-use weft_model::layout::{HOST_VETH, NFT_TABLE, RELAY_TABLE};
+use weft_model::layout::{HOST_VETH, NFT_TABLE};
 
 use crate::error::{Doing, KernelError, Result};
 use crate::esp::EspPlan;
 use crate::filter::Guard;
+use crate::firewall::access::Firewall;
 use crate::firewall::diagnosis::FirewallReport;
+use crate::firewall::needs::Needs;
 use crate::linux::machine::forwarding::{self, HostState, Masqueraded, SwitchError};
-use crate::linux::machine::in_use;
+use crate::linux::machine::{first_packet, in_use};
 use crate::linux::namespace::apply::{Namespace, NetnsKind, Report};
 use crate::linux::namespace::prefer_ipv4::deprecate;
 use crate::linux::namespace::weft_netns::{self, WeftNetns};
@@ -122,16 +125,6 @@ impl Host {
         self.run(|| work(&Namespace::open().doing(|| "open netlink in the host".into())?))?
     }
 
-    /// Whether a daemon relays connections to published ports, so that the firewall's INPUT rules
-    /// apply to them.
-    pub fn relays_published(&self) -> Result<bool> {
-        let rules = self.with(|ns| {
-            let rules = ns.rtnl.rules(Family::V4);
-            rules.doing(|| "list the ip rules".into())
-        })?;
-        Ok(rules.iter().any(|rule| rule.priority == RELAY_TABLE))
-    }
-
     /// Adds a second filter for the `vxlan` carrier, in a table that other programs can't delete
     /// while this process lives, or updates it. It accepts packets of the peers in `vxlan`.
     /// Returns whether the table is new.
@@ -202,33 +195,33 @@ impl Host {
                 forwarding::guard(&ns.rtnl, plan.needs.forwards, plan.ipv6, state, masqueraded)
                     .doing(|| "check whether other programs use forwarding".into())?;
             let rules = other_rules(ns, plan.ipv6).doing(|| "read the host's ip rules".into())?;
+            let links = ns.rtnl.links().doing(|| "list the host's devices".into())?;
+            let names: Vec<String> = links.into_iter().map(|link| link.name).collect();
+
+            let mut firewall = self.firewall.lock();
+            firewall.read(&ns.rtnl, &plan.needs)?;
             Ok(Guard {
                 by_rules: plan.needs.forwards && !rules.is_empty(),
-                protection: self.firewall.lock().protection(&ns.rtnl, &plan.needs)?,
+                protection: firewall.protection(),
+                bridges: firewall.bridges(&names),
                 ..guard
             })
         })
     }
 
+    /// Returns the firewall as the last pass has seen it.
+    pub fn firewall(&self) -> Arc<Firewall> {
+        self.firewall.lock().current()
+    }
+
+    /// Reads the firewall before the first pass.
+    pub fn read_firewall(&self) -> Result<Arc<Firewall>> {
+        self.with(|ns| self.firewall.lock().read(&ns.rtnl, &Needs::default()))
+    }
+
     /// Returns a problem for each of these ports that the host's firewall blocks. Changes nothing.
     pub fn blocked_ports(&self, ports: &BTreeSet<(Proto, u16)>) -> Result<Vec<KernelWarning>> {
         self.run(|| host_firewall::blocked_ports(ports, &host_firewall::boot_files()))?
-    }
-
-    /// Like [`Self::blocked_ports`], for published ports that the daemon relays.
-    pub fn blocked_relayed_ports(
-        &self,
-        ports: &BTreeSet<(Proto, u16)>,
-    ) -> Result<Vec<KernelWarning>> {
-        self.with(|ns| host_firewall::blocked_relayed_ports(&ns.rtnl, ports))
-    }
-
-    /// Returns those of these ports that the rules for incoming traffic close for most IPv4 clients.
-    pub fn restricted_by_input(
-        &self,
-        ports: &BTreeSet<(Proto, u16)>,
-    ) -> Result<BTreeSet<(Proto, u16)>> {
-        self.with(|ns| host_firewall::restricted_by_input(&ns.rtnl, ports))
     }
 
     /// Brings the host to the plan. `ports` are weft's own ports, which must be reachable. `save`
@@ -377,6 +370,7 @@ impl Host {
         if self.has_table()? {
             self.run(split_table::remove)??;
         }
+        self.run(first_packet::remove_tables)??;
         report.into_result()
     }
 
@@ -430,7 +424,7 @@ fn other_routing(ns: &Namespace, ipv6: bool, routes: &[KernelRoute]) -> io::Resu
 }
 
 /// Returns the IP versions for which other programs have ip rules.
-fn other_rules(ns: &Namespace, ipv6: bool) -> io::Result<BTreeSet<Family>> {
+pub(super) fn other_rules(ns: &Namespace, ipv6: bool) -> io::Result<BTreeSet<Family>> {
     let mut found = BTreeSet::new();
     for family in Family::available(ipv6) {
         if ns.rtnl.others_have_rules(*family)? {

@@ -58,7 +58,7 @@ impl WeftNetns {
 
 /// Sets up one end of the host's veth pair. The host may disable IPv6 by default, but this
 /// interface needs it. There is no router on it.
-fn set_up_host_veth(rtnl: &Rtnl, name: &str) -> io::Result<()> {
+pub(super) fn set_up_host_veth(rtnl: &Rtnl, name: &str) -> io::Result<()> {
     for (switch, value) in [
         ("disable_ipv6", "0"),
         ("accept_ra", "0"),

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use nix::sys::socket::SockProtocol;
-use weft_model::layout::{HOST_VETH, VETH_PREFIX};
+use weft_model::layout::{HOST_VETH, LOOP_VETH, VETH_PREFIX};
 
 use crate::diff::{Op, diff};
 use crate::error::{Doing, KernelError, Result};
@@ -275,7 +275,7 @@ fn observed(lists: &Lists, wanted: &Kernel, kind: NetnsKind) -> Kernel {
 fn is_ours(device: &str, kind: NetnsKind) -> bool {
     match kind {
         NetnsKind::Weft => !is_container_veth(device),
-        NetnsKind::Host => device == HOST_VETH,
+        NetnsKind::Host => [HOST_VETH, LOOP_VETH].contains(&device),
         NetnsKind::Container => false,
     }
 }

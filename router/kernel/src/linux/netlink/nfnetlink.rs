@@ -186,6 +186,7 @@ fn read_chain(body: &[u8]) -> Option<Chain> {
         Some(NF_INET_LOCAL_OUT) if !is_nat => Hook::Output,
         Some(NF_INET_FORWARD) => Hook::Forward,
         Some(NF_INET_POST_ROUTING) if is_nat => Hook::NatPostrouting,
+        Some(NF_INET_POST_ROUTING) => Hook::Postrouting,
         _ => Hook::Elsewhere,
     });
 

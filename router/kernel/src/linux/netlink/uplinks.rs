@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
-use netlink_packet_route::link::InfoKind;
 use netlink_packet_route::route::RouteType;
 use weft_model::layout::HOST_VETH;
 
@@ -92,7 +91,6 @@ pub(crate) fn devices(rtnl: &Rtnl) -> io::Result<Vec<Device>> {
             addresses: own.map(|address| address.net).collect(),
             is_uplink: !link.loopback && uplinks.contains(&link.index),
             is_loopback: link.loopback,
-            is_bridge: link.kind == Some(InfoKind::Bridge),
             index: link.index,
             name: link.name,
         }

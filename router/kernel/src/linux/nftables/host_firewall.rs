@@ -2,40 +2,37 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::BorrowedFd;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use nix::sched::{CloneFlags, unshare};
 use weft_model::layout::NFT_TABLE;
 use weft_model::objects::HostPorts;
+use weft_model::ports::firewall::{Place, Restriction};
 
-use crate::error::{Doing, NftError, Result};
+use crate::error::{Doing, Result};
+use crate::firewall::Chains;
+use crate::firewall::access::Firewall;
 use crate::firewall::advice::{BootFiles, IP6TABLES_FILES, IPTABLES_FILES, NFTABLES_FILES};
+use crate::firewall::bridges::{Bridges, named_by_docker};
 use crate::firewall::diagnosis::{Diagnosis, FirewallReport};
-use crate::firewall::needs::{Device, Needs};
+use crate::firewall::needs::Needs;
 use crate::firewall::openings::{DOCKER_BRIDGES, DOCKER_USER, Openings};
 use crate::firewall::published::Protection;
-use crate::firewall::relaying::Relaying;
 use crate::firewall::table::{Base, Hook, Table, TableFamily};
-use crate::firewall::{Chains, bypassed};
 use crate::linux::netlink::nfnetlink;
 use crate::linux::netlink::rtnl::Rtnl;
 use crate::linux::netlink::transactions::{ForeignChanges, OwnTransactions};
 use crate::linux::netlink::uplinks;
 use crate::linux::nftables::iptables_legacy::IptablesLegacy;
-use crate::linux::nftables::ruleset::Lists;
-use crate::linux::nftables::{command, openings, ruleset};
-use crate::linux::system::netns::{alone, inside};
-use crate::warning::{Hindrance, KernelWarning};
+use crate::linux::nftables::{openings, ruleset};
+use crate::linux::system::netns::inside;
+use crate::warning::KernelWarning;
 
 /// How long tables that were read remain valid. Elements of sets expire without a new generation.
 const MAX_AGE: Duration = Duration::from_secs(60);
 /// Maximum number of transactions in one pass, while another program keeps changing its rules.
 const MAX_WRITES: usize = 16;
-/// The expressions that relayed ports need. A kernel without them would refuse weft's whole table.
-const RELAY_PROBE: &str = "table inet probe { chain probe {
-    type filter hook prerouting priority 0; meta l4proto tcp socket transparent 1 tproxy ip6 to :1;
-}; }";
 
 /// The host's firewall. Results are reused until their inputs change.
 #[derive(Debug, Default)]
@@ -45,15 +42,11 @@ pub(crate) struct HostFirewall {
     foreign: Option<ForeignChanges>,
     read_at: Option<Instant>,
     legacy: IptablesLegacy,
-    tables: Vec<Table>,
-    /// The tables without their long lists, while `tables` includes these.
-    short_tables: Option<Vec<Table>>,
-    devices: Vec<Device>,
-    needs: Needs,
+    /// The rules as last read, with the needs at that time.
+    current: Arc<Firewall>,
     protection: Protection,
-    relaying: Relaying,
-    /// Whether the kernel has accepted [`RELAY_PROBE`].
-    can_relay: bool,
+    /// Names of the bridges that Docker's rules protect.
+    docker_bridges: BTreeSet<String>,
     /// The last report, with weft's own ports at that time.
     report: Option<(HostPorts, FirewallReport)>,
 }
@@ -66,10 +59,24 @@ impl HostFirewall {
         }
     }
 
-    /// Reads the firewall at the start of a pass, and returns the rules that weft's table needs.
-    pub(crate) fn protection(&mut self, rtnl: &Rtnl, needs: &Needs) -> Result<Protection> {
+    /// Reads the firewall, as at the start of a pass.
+    pub(crate) fn read(&mut self, rtnl: &Rtnl, needs: &Needs) -> Result<Arc<Firewall>> {
         self.refresh(rtnl, needs).doing(reading)?;
-        Ok(self.protection.clone())
+        Ok(self.current())
+    }
+
+    pub(crate) fn current(&self) -> Arc<Firewall> {
+        self.current.clone()
+    }
+
+    /// Returns the rules that weft's table needs.
+    pub(crate) fn protection(&self) -> Protection {
+        self.protection.clone()
+    }
+
+    /// `names` are those of all the host's devices.
+    pub(crate) fn bridges(&self, names: &[String]) -> Bridges {
+        Bridges::of(names, &self.docker_bridges, &self.current.devices)
     }
 
     /// Adds the needed rules to other programs' tables, and removes weft's other rules there.
@@ -80,7 +87,7 @@ impl HostFirewall {
         needs: &Needs,
         ports: &HostPorts,
     ) -> Result<FirewallReport> {
-        if self.read_at.is_none() || *needs != self.needs {
+        if self.read_at.is_none() || *needs != self.current.needs {
             self.refresh(rtnl, needs).doing(reading)?;
         }
         if let Some((_, report)) = self.report.as_ref().filter(|(last, _)| last == ports) {
@@ -91,10 +98,13 @@ impl HostFirewall {
             .doing(|| "change weft's rules in the host's firewall".into())?;
 
         let files = boot_files();
-        let mut diagnosis = Diagnosis::new(&self.tables, &self.devices, &files);
-        if !self.tables.is_empty() {
+        let Firewall {
+            tables, devices, ..
+        } = &*self.current;
+        let mut diagnosis = Diagnosis::new(tables, devices, &files);
+        if !tables.is_empty() {
             diagnosis.check_ports(ports);
-            diagnosis.check(needs, &self.relaying);
+            diagnosis.check(needs);
         }
         for family in self.legacy.unreadable() {
             diagnosis.check_unreadable(*family, needs);
@@ -106,91 +116,52 @@ impl HostFirewall {
     fn refresh(&mut self, rtnl: &Rtnl, needs: &Needs) -> io::Result<()> {
         self.generation = nfnetlink::generation()?;
         let foreign = Some(self.transactions.foreign_at(self.generation));
-        let unreadable = self.legacy.unreadable().to_vec();
-        let mut has_changed = *needs != self.needs;
+        let last = &self.current;
 
         let legacy = self.legacy.tables();
+        let last_legacy = last.tables.iter().filter(|table| table.is_legacy);
         let is_current = foreign == self.foreign
             && self.read_at.is_some_and(|at| at.elapsed() < MAX_AGE)
-            && self
-                .tables
-                .iter()
-                .filter(|table| table.is_legacy)
-                .eq(legacy);
+            && last_legacy.eq(legacy);
+        let mut tables = last.tables.clone();
         if !is_current {
-            let tables = read_tables(legacy, Lists::Short)?;
-            if foreign != self.foreign || !self.can_keep_long_lists(&tables, needs) {
-                has_changed |= tables != self.tables;
-                self.tables = tables;
-                self.short_tables = None;
+            let read = read_tables(legacy)?;
+            if *read != *tables {
+                tables = read.into();
             }
-            self.foreign = foreign;
-            self.read_at = Some(Instant::now());
         }
 
         // A host can have very many routes, and only rules make its devices matter.
-        let devices = if self.tables.is_empty() {
+        let devices = if tables.is_empty() {
             Vec::new()
         } else {
             uplinks::devices(rtnl)?
         };
-        if has_changed || devices != self.devices || unreadable != self.legacy.unreadable() {
-            if let Err(error) = self.decide(needs, &devices) {
-                // The next pass must not take the old results for those of these tables.
-                self.tables.clear();
-                self.short_tables = None;
-                self.read_at = None;
-                return Err(error);
-            }
-            self.devices = devices;
-            self.needs.clone_from(needs);
-            self.report = None;
+        if !is_current {
+            self.foreign = foreign;
+            self.read_at = Some(Instant::now());
         }
+
+        let unreadable = self.legacy.unreadable().to_vec();
+        let has_same_tables = Arc::ptr_eq(&tables, &last.tables);
+        if has_same_tables
+            && (needs, &devices, &unreadable) == (&last.needs, &last.devices, &last.unreadable)
+        {
+            return Ok(());
+        }
+
+        if !has_same_tables {
+            self.docker_bridges = named_by_docker(&tables);
+        }
+        self.protection = Protection::of(&tables, needs, &devices);
+        self.report = None;
+        self.current = Arc::new(Firewall {
+            tables,
+            devices,
+            needs: needs.clone(),
+            unreadable,
+        });
         Ok(())
-    }
-
-    /// Whether the long lists are still needed, and can't have changed without a transaction.
-    fn can_keep_long_lists(&self, short: &[Table], needs: &Needs) -> bool {
-        let is_constant =
-            |table: &Table| table.rules.inexact.is_disjoint(&table.rules.client_lists);
-        let needs_lists =
-            |relaying: &Relaying| relaying.needs_long_lists(short, needs, &self.devices);
-        self.short_tables.as_deref() == Some(short)
-            && self.tables.iter().all(is_constant)
-            && (needs_lists(&self.relaying)
-                || needs_lists(&Relaying::of(short, needs, &self.devices)))
-    }
-
-    fn decide(&mut self, needs: &Needs, devices: &[Device]) -> io::Result<()> {
-        self.choose_relayed_ports(needs, devices);
-        if self.relaying.needs_long_lists(&self.tables, needs, devices) {
-            let full = read_tables(self.legacy.tables(), Lists::All)?;
-            self.short_tables = Some(std::mem::replace(&mut self.tables, full));
-            self.choose_relayed_ports(needs, devices);
-        }
-
-        let relayed = self.relaying.relayed().collect();
-        self.protection = Protection::of(&self.tables, needs, devices, relayed);
-        Ok(())
-    }
-
-    fn choose_relayed_ports(&mut self, needs: &Needs, devices: &[Device]) {
-        let was_used = self.relaying.expects_replies();
-        self.relaying = Relaying::of(&self.tables, needs, devices);
-        self.relaying.was_used = was_used;
-        if self.legacy.unreadable().contains(&TableFamily::Ip6) {
-            self.relaying.hinder(Hindrance::ForwardRule);
-        }
-
-        if self.relaying.is_used() && !self.can_relay {
-            match probe_relay() {
-                Ok(()) => self.can_relay = true,
-                Err(error) => {
-                    tracing::info!(%error, "can't relay IPv6 clients");
-                    self.relaying.hinder(probe_hindrance(&error));
-                }
-            }
-        }
     }
 
     fn openings(&self, table: &Table, needs: &Needs) -> Openings {
@@ -198,9 +169,9 @@ impl HostFirewall {
             return Openings::default();
         }
 
-        let mut openings = Openings::of(table, &self.tables, &self.devices);
-        if self.relaying.expects_replies() {
-            openings.admit_relay(table, needs.ranges[1]);
+        let mut openings = Openings::of(table, &self.current.tables, &self.current.devices);
+        if needs.judges() {
+            openings.admit_copies(table);
         }
         openings
     }
@@ -208,7 +179,7 @@ impl HostFirewall {
     fn write(&mut self, rtnl: &Rtnl, needs: &Needs) -> io::Result<()> {
         let mut refused = BTreeSet::new();
         for _ in 0..MAX_WRITES {
-            let tables = self.tables.iter().filter(|table| {
+            let tables = self.current.tables.iter().filter(|table| {
                 !table.is_legacy && !refused.contains(&(table.family, table.name.clone()))
             });
             let mut planned = tables.map(|table| (table, self.openings(table, needs)));
@@ -233,21 +204,16 @@ impl HostFirewall {
     }
 }
 
-fn probe_relay() -> io::Result<()> {
-    alone(|| {
-        unshare(CloneFlags::CLONE_NEWNET)?;
-        command::feed(RELAY_PROBE).map_err(io::Error::other)
-    })
-}
+impl Firewall {
+    /// Returns the restrictions of the ports that the host forwards, in order. It reads files.
+    pub fn restrictions(&self) -> Vec<Restriction> {
+        self.of_published(&boot_files())
+    }
 
-fn probe_hindrance(error: &io::Error) -> Hindrance {
-    let is_missing = |text: &str| text.contains("No such file") || text.contains("supported");
-    match error
-        .get_ref()
-        .and_then(|inner| inner.downcast_ref::<NftError>())
-    {
-        Some(NftError::Refused(text)) if is_missing(text) => Hindrance::Kernel,
-        _ => Hindrance::ProbeFailed,
+    /// Like [`Self::restrictions`], for ports that are not published yet. It considers only the rules
+    /// for incoming traffic.
+    pub fn restrictions_of(&self, places: &[Place]) -> Vec<Restriction> {
+        self.of_new(places, &boot_files())
     }
 }
 
@@ -264,30 +230,10 @@ pub(crate) fn remove(rtnl: &Rtnl) -> Result<()> {
 
 /// Returns a problem for each of these ports that the firewall blocks. Changes nothing.
 pub(crate) fn blocked_ports(ports: &HostPorts, files: &BootFiles) -> Result<Vec<KernelWarning>> {
-    let tables = read_tables(IptablesLegacy::default().tables(), Lists::Short).doing(reading)?;
+    let tables = read_tables(IptablesLegacy::default().tables()).doing(reading)?;
     let mut diagnosis = Diagnosis::new(&tables, &[], files);
     diagnosis.check_ports(ports);
     Ok(diagnosis.report.warnings)
-}
-
-/// Like `blocked_ports`, for published ports that the daemon relays.
-pub(crate) fn blocked_relayed_ports(rtnl: &Rtnl, ports: &HostPorts) -> Result<Vec<KernelWarning>> {
-    let (tables, devices) = read_once(rtnl).doing(reading)?;
-    let files = boot_files();
-    let mut diagnosis = Diagnosis::new(&tables, &devices, &files);
-    diagnosis.check_relayed_ports(ports);
-    Ok(diagnosis.report.warnings)
-}
-
-pub(crate) fn restricted_by_input(rtnl: &Rtnl, ports: &HostPorts) -> Result<HostPorts> {
-    let (tables, devices) = read_once(rtnl).doing(reading)?;
-    Ok(bypassed::restricted_by_input(&tables, &devices, ports))
-}
-
-fn read_once(rtnl: &Rtnl) -> io::Result<(Vec<Table>, Vec<Device>)> {
-    let mut firewall = HostFirewall::default();
-    firewall.refresh(rtnl, &Needs::default())?;
-    Ok((firewall.tables, firewall.devices))
 }
 
 /// Like `blocked_ports`, for the firewall inside a container.
@@ -309,13 +255,13 @@ pub(crate) fn boot_files() -> BootFiles {
 }
 
 /// Reads other programs' tables that filter packets.
-fn read_tables(legacy: &[Table], lists: Lists) -> io::Result<Vec<Table>> {
+fn read_tables(legacy: &[Table]) -> io::Result<Vec<Table>> {
     let mut found: BTreeMap<_, Vec<Base>> = BTreeMap::new();
     for chain in nfnetlink::chains()? {
         let is_ours = chain.table == NFT_TABLE || chain.table.starts_with("weft_");
         let hook = chain
             .hook
-            .filter(|hook| matches!(hook, Hook::Input | Hook::Forward | Hook::Output));
+            .filter(|hook| !matches!(hook, Hook::NatPostrouting | Hook::Elsewhere));
         if !is_ours
             && !chain.family.versions().is_empty()
             && (hook.is_some() || chain.name == DOCKER_USER)
@@ -334,7 +280,7 @@ fn read_tables(legacy: &[Table], lists: Lists) -> io::Result<Vec<Table>> {
 
     let mut tables = legacy.to_vec();
     for ((family, name), bases) in found {
-        let rules = ruleset::read(family, &name, lists)?;
+        let rules = ruleset::read(family, &name)?;
         tables.push(Table {
             family,
             name,
@@ -361,17 +307,4 @@ fn docker_uses_nftables() -> bool {
     let text = fs::read("/etc/docker/daemon.json").unwrap_or_default();
     serde_json::from_slice::<serde_json::Value>(&text)
         .is_ok_and(|config| config["firewall-backend"] == "nftables")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_missing_expression_is_blamed_on_the_kernel() {
-        let refused =
-            |text: &str| probe_hindrance(&io::Error::other(NftError::Refused(text.into())));
-        assert_eq!(refused("No such file or directory"), Hindrance::Kernel);
-        assert_eq!(refused("it crashed"), Hindrance::ProbeFailed);
-    }
 }

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use weft_model::layout::HOST_VETH;
+use weft_model::layout::{HOST_VETH, LOOP_VETH};
 
 use crate::firewall::RULE_COMMENT;
 use crate::firewall::openings::{DOCKER_USER, Opening, Openings};
@@ -68,18 +68,16 @@ pub(crate) fn replace(table: &Table, openings: &Openings, generation: u32) -> io
 }
 
 fn expressions(opening: Opening, owner: Owner) -> Vec<u8> {
-    let side = if matches!(opening, Opening::Outgoing | Opening::RelayReplies) {
-        META_IIFNAME
-    } else {
-        META_OIFNAME
+    let (side, device) = match opening {
+        Opening::Outgoing => (META_IIFNAME, HOST_VETH),
+        Opening::Copies => (META_OIFNAME, LOOP_VETH),
+        _ => (META_OIFNAME, HOST_VETH),
     };
-    let mut rule = is_meta(side, &terminated(HOST_VETH));
+    let mut rule = is_meta(side, &terminated(device));
 
     match (opening, owner) {
-        (Opening::Replies | Opening::RelayReplies, Owner::Iptables | Owner::Ufw) => {
-            rule.extend(xtables::is_reply())
-        }
-        (Opening::Replies | Opening::RelayReplies, _) => {
+        (Opening::Replies, Owner::Iptables | Owner::Ufw) => rule.extend(xtables::is_reply()),
+        (Opening::Replies, _) => {
             rule.extend(expression("ct", &numbers(&[(1, REG), (2, CT_DIRECTION)])));
             rule.extend(is_equal(&[1]));
         }

@@ -24,20 +24,12 @@ const NFT_SET_ELEM_INTERVAL_END: u32 = 1;
 const NFT_REG_VERDICT: u32 = 0;
 const NFT_NAT_SNAT: u32 = 0;
 
-const IPV6_SOURCE: Field = Field::Header {
-    offset: 8,
-    length: 16,
-};
-
-/// The lists of IPv6 clients to read. The kernel needs a second to list 100,000 prefixes.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Lists {
-    Short,
-    All,
-}
+/// `NFT_FIB_RESULT_ADDRTYPE` and `NFTA_FIB_F_DADDR`.
+const FIB_TYPE: u32 = 3;
+const FIB_DESTINATION: u32 = 2;
 
 /// Reads all chains of a table, and those sets and maps that may be looked up with a known value.
-pub(crate) fn read(family: TableFamily, table: &str, lists: Lists) -> io::Result<Chains> {
+pub(crate) fn read(family: TableFamily, table: &str) -> io::Result<Chains> {
     let mut found = Chains::default();
     for message in nfnetlink::list_rules(family, table, None)? {
         let attributes = message.body.get(nfnetlink::HEADER..).unwrap_or_default();
@@ -51,22 +43,20 @@ pub(crate) fn read(family: TableFamily, table: &str, lists: Lists) -> io::Result
     let rules = found.chains.values().flatten();
     let mut requested = BTreeMap::new();
     for (set, field) in rules.flat_map(|rule| relevant_sets(&rule.expressions)) {
-        *requested.entry(set).or_insert(true) &= field == IPV6_SOURCE;
+        *requested.entry(set).or_insert(true) &= matches!(field, Field::Header { .. });
     }
     if !requested.is_empty() {
         found.inexact = nfnetlink::changing_sets(family, table)?;
     }
 
-    for (set, is_of_clients) in requested {
+    for (set, is_of_addresses) in requested {
+        // The kernel needs a second to list 100,000 prefixes.
         // A range has two elements, and a set of ranges begins with an end.
-        let max = if is_of_clients && lists == Lists::Short {
+        let max = if is_of_addresses {
             2 * MAX_LIST + 1
         } else {
             usize::MAX
         };
-        if is_of_clients {
-            found.client_lists.insert(set.clone());
-        }
         let Some(answers) = nfnetlink::list_elements_up_to(family, table, &set, max)? else {
             found.inexact.insert(set);
             continue;
@@ -85,8 +75,7 @@ pub(crate) fn read(family: TableFamily, table: &str, lists: Lists) -> io::Result
     Ok(found)
 }
 
-/// Returns the sets that rules look up with a known packet property. Sets of addresses can be
-/// long, so only those of IPv6 are read, whose rules weft applies itself.
+/// Returns the sets that rules look up with a known packet property.
 fn relevant_sets(expressions: &[Expression]) -> impl Iterator<Item = (String, Field)> + '_ {
     expressions
         .iter()
@@ -104,7 +93,9 @@ fn relevant_sets(expressions: &[Expression]) -> impl Iterator<Item = (String, Fi
                         _ => None,
                     })?;
             let is_relevant = match loaded {
-                Field::Header { length: 1 | 16, .. } => true,
+                Field::Header {
+                    length: 1 | 4 | 16, ..
+                } => true,
                 Field::Header { .. } | Field::Unknown => false,
                 _ => true,
             };
@@ -157,6 +148,7 @@ fn parse_expression(name: &str, data: &[u8]) -> Option<Expression> {
         }
         "queue" => Some(Expression::Verdict(Verdict::Unknown)),
         "meta" | "ct" | "payload" => load(name, data),
+        "fib" => address_type(data).or(Some(Expression::Unknown)),
         "bitwise" => mask(data).or(Some(Expression::Unknown)),
         "cmp" => compare(data).or(Some(Expression::Unknown)),
         "range" => range(data).or(Some(Expression::Unknown)),
@@ -236,6 +228,13 @@ fn load(name: &str, data: &[u8]) -> Option<Expression> {
 
     let to = register(data, 1)?;
     Some(Expression::Load { to, field })
+}
+
+fn address_type(data: &[u8]) -> Option<Expression> {
+    let to = register(data, 1)?;
+    let field = Field::DestinationType;
+    let is_type = (number(data, 2)?, number(data, 3)?) == (FIB_TYPE, FIB_DESTINATION);
+    is_type.then_some(Expression::Load { to, field })
 }
 
 fn mask(data: &[u8]) -> Option<Expression> {

@@ -1,6 +1,6 @@
 //! iptables' extensions (xtables) inside nftables rules.
 
-use crate::firewall::packet::SYN;
+use crate::firewall::packet::{SYN, TYPE_LOCAL};
 use crate::firewall::{Expression, Field, Rule, Verdict};
 use crate::linux::netlink::raw::{attribute, be32, bytes_at, push, terminated, text};
 use crate::linux::nftables::encode::{expression, nested};
@@ -44,6 +44,7 @@ pub(super) fn add_match(rule: &mut Rule, data: &[u8]) {
             return;
         }
         ("limit", _) => Some(vec![Expression::Assumed]),
+        ("addrtype", 1) => xt_addrtype(info),
         ("rt", _) => Some(vec![Expression::never()]),
         ("conntrack", CONNTRACK_REVISION) => xt_conntrack(info),
         ("tcp", _) => xt_tcp(info).map(|ports| vec![ports]),
@@ -57,6 +58,18 @@ pub(super) fn add_match(rule: &mut Rule, data: &[u8]) {
     };
     rule.expressions
         .extend(expressions.unwrap_or(vec![Expression::Unknown]));
+}
+
+/// Parses `struct xt_addrtype_info_v1`. Returns `None` if it concerns more than the destination.
+fn xt_addrtype(info: &[u8]) -> Option<Vec<Expression>> {
+    const INVERTED_DESTINATION: u32 = 2;
+
+    let flags = u32::from_ne_bytes(bytes_at(info, 4)?);
+    if u16_at(info, 0)? != 0 || flags & !INVERTED_DESTINATION != 0 {
+        return None;
+    }
+    let has_local = u16_at(info, 2)? & 1 << TYPE_LOCAL != 0;
+    Some(Expression::destination_types(has_local, flags != 0).into())
 }
 
 fn xt_conntrack(info: &[u8]) -> Option<Vec<Expression>> {

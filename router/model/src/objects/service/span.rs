@@ -85,7 +85,7 @@ impl Span {
 
     /// Cuts the ports wherever one of the spans begins or ends. The pieces are in order, and
     /// include the gaps between the spans.
-    pub(crate) fn pieces(spans: impl Iterator<Item = Self>) -> Vec<Self> {
+    pub fn pieces(spans: impl Iterator<Item = Self>) -> Vec<Self> {
         let cuts = spans.flat_map(|Self { proto, first, last }| {
             [(proto, u32::from(first)), (proto, u32::from(last) + 1)]
         });
@@ -106,6 +106,15 @@ impl Span {
     pub fn meets(&self, other: &Self) -> Option<u16> {
         let first = self.first.max(other.first);
         (self.proto == other.proto && first <= self.last.min(other.last)).then_some(first)
+    }
+
+    /// Returns the ports that both have.
+    pub fn shared(&self, other: &Self) -> Option<Self> {
+        Some(Self {
+            proto: self.proto,
+            first: self.meets(other)?,
+            last: self.last.min(other.last),
+        })
     }
 }
 

@@ -1,13 +1,15 @@
-//! Filters at the ingress hook of devices (`clsact`): a BPF classifier, and the redirection to
-//! another device.
+//! Filters of devices (`clsact`): a BPF classifier, and redirections to other devices.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use netlink_packet_core::NLM_F_DUMP;
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::tc::{
-    TcActionAttribute, TcActionMirrorOption, TcActionOption, TcAttribute, TcBpfFlags, TcFilterBpf,
-    TcFilterBpfOption, TcFilterU32Option, TcHandle, TcMessage, TcOption,
+    TcAction, TcActionAttribute, TcActionMirror, TcActionMirrorOption, TcActionOption,
+    TcActionType, TcAttribute, TcBpfFlags, TcFilterBpf, TcFilterBpfOption, TcFilterU32,
+    TcFilterU32Option, TcHandle, TcMessage, TcMirror, TcMirrorActionType, TcOption, TcU32Key,
+    TcU32Selector, TcU32SelectorFlags,
 };
 
 use super::{ADD, Rtnl};
@@ -94,24 +96,91 @@ impl Rtnl {
         Ok(self.filter_options(device)?.iter().find_map(target))
     }
 
+    /// Lets each of the `targets` receive the packets that `device` sends to a MAC address whose last
+    /// four bytes are the target's index.
+    pub(crate) fn set_returns(&self, device: u32, targets: &BTreeSet<u32>) -> io::Result<()> {
+        let at_egress = |mut filter: TcMessage| {
+            filter.header.parent.minor = TcHandle::MIN_EGRESS;
+            filter
+        };
+
+        let mut missing = targets.clone();
+        for (handle, option) in self.filters(at_egress(filter_of(device)))? {
+            // The filter for a deleted device has the target 0.
+            if target(&option).is_some_and(|target| !missing.remove(&target)) {
+                let mut stale = at_egress(filter(device, REDIRECTION));
+                stale.header.handle = handle;
+                stale.attributes = vec![TcAttribute::Kind(TcFilterU32::KIND.to_owned())];
+                self.change(RouteNetlinkMessage::DelTrafficFilter(stale), 0)?;
+            }
+        }
+
+        if !missing.is_empty() {
+            self.add_clsact(device)?;
+        }
+        for target in missing {
+            let mut filter = at_egress(filter(device, REDIRECTION));
+            filter.attributes = returning(target);
+            self.change(RouteNetlinkMessage::NewTrafficFilter(filter), ADD)?;
+        }
+        Ok(())
+    }
+
     /// Returns the options of all filters at a device's ingress hook.
     fn filter_options(&self, device: u32) -> io::Result<Vec<TcOption>> {
-        let request = RouteNetlinkMessage::GetTrafficFilter(filter_of(device));
-        let answers = match self.send(request, NLM_F_DUMP) {
+        let filters = self.filters(filter_of(device))?.into_iter();
+        Ok(filters.map(|(_, option)| option).collect())
+    }
+
+    /// Returns the options of all filters at a hook, each with the handle of its filter.
+    fn filters(&self, hook: TcMessage) -> io::Result<Vec<(TcHandle, TcOption)>> {
+        let answers = match self.send(RouteNetlinkMessage::GetTrafficFilter(hook), NLM_F_DUMP) {
             Err(error) if is_absent(&error) => Vec::new(),
             answers => answers?,
         };
 
-        let attributes = answers.into_iter().flat_map(|answer| match answer {
-            RouteNetlinkMessage::NewTrafficFilter(filter) => filter.attributes,
-            _ => Vec::new(),
-        });
-        let options = attributes.flat_map(|attribute| match attribute {
-            TcAttribute::Options(options) => options,
-            _ => Vec::new(),
-        });
-        Ok(options.collect())
+        let mut found = Vec::new();
+        for answer in answers {
+            let RouteNetlinkMessage::NewTrafficFilter(filter) = answer else {
+                continue;
+            };
+            for attribute in filter.attributes {
+                if let TcAttribute::Options(options) = attribute {
+                    found.extend(options.into_iter().map(|one| (filter.header.handle, one)));
+                }
+            }
+        }
+        Ok(found)
     }
+}
+
+/// Returns the attributes of one filter of [`Rtnl::set_returns`].
+fn returning(target: u32) -> Vec<TcAttribute> {
+    let mut key = TcU32Key::default();
+    // Offsets count from the IP header.
+    (key.off, key.mask, key.val) = (-12, u32::MAX, target);
+    let mut selector = TcU32Selector::default();
+    (selector.flags, selector.nkeys) = (TcU32SelectorFlags::Terminal, 1);
+    selector.keys = vec![key];
+
+    let mut mirror = TcMirror::default();
+    mirror.generic.action = TcActionType::Stolen;
+    (mirror.eaction, mirror.ifindex) = (TcMirrorActionType::IngressRedir, target);
+    let parameters = TcActionOption::Mirror(TcActionMirrorOption::Parms(mirror));
+    let mut action = TcAction::default();
+    action.attributes = vec![
+        TcActionAttribute::Kind(TcActionMirror::KIND.to_owned()),
+        TcActionAttribute::Options(vec![parameters]),
+    ];
+
+    let options = [
+        TcFilterU32Option::Selector(selector),
+        TcFilterU32Option::Action(vec![action]),
+    ];
+    vec![
+        TcAttribute::Kind(TcFilterU32::KIND.to_owned()),
+        TcAttribute::Options(options.map(TcOption::U32).into()),
+    ]
 }
 
 /// The kernel's errors if a device has no filters.

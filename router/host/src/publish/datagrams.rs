@@ -1,16 +1,8 @@
-//! Relays published ports if the host's own firewall applies to them: with `--respect-firewall`,
-//! and for IPv6 clients whose verdict only the kernel knows.
-//!
-//! Packets from outside are then not translated by rules, which would come before that firewall,
-//! but reach a listener here. Accepted connections are relayed from the client's own address and
-//! port, so that servers see the real client.
-//!
-//! Replies to such an address would leave the host. A packet mark and a routing rule return them to
-//! the sockets here (`weft-lb`, `weft-kernel`).
+//! Relays the datagrams that the host's own programs send to a published port.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSliceMut};
-use std::net::{IpAddr, SocketAddr, TcpStream as StdTcpStream, UdpSocket as StdUdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket as StdUdpSocket};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,18 +11,16 @@ use nix::sys::socket::{
     ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, setsockopt, sockopt,
 };
 use parking_lot::Mutex;
-use socket2::{Domain, Protocol, SockAddr, Socket, Type};
+use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::Interest;
-use tokio::net::{TcpSocket, TcpStream, UdpSocket};
+use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tracing::debug;
-use weft_model::{AddressPlan, Proto};
 
 use super::relays::PortLimit;
-use super::sockets::is_here;
+use super::targets::{Targets, is_own_program};
 use super::vacancy::Vacancy;
-use crate::reconcile::relayed_ports::RelayedPorts;
 use crate::system::host_addresses::socket_address;
 
 /// Idle time after which a UDP client is forgotten.
@@ -42,122 +32,6 @@ const MIN_IDLE: Duration = Duration::from_secs(1);
 const MAX_QUEUED: usize = 64;
 /// Largest UDP packet, in bytes.
 const MAX_DATAGRAM: usize = 65_535;
-
-/// Target of a published port, in the client's IP version.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Target {
-    plan: AddressPlan,
-    vip: SocketAddr,
-}
-
-impl Target {
-    pub(crate) fn new(plan: AddressPlan, vip: SocketAddr) -> Self {
-        Self { plan, vip }
-    }
-
-    pub(crate) fn vip(self) -> SocketAddr {
-        self.vip
-    }
-
-    fn for_client(self, client: IpAddr) -> SocketAddr {
-        match (client, self.vip.ip()) {
-            (IpAddr::V6(_), IpAddr::V4(vip)) => (self.plan.v6(vip), self.vip.port()).into(),
-            _ => self.vip,
-        }
-    }
-}
-
-/// Targets of one port by the host's address; the key `None` stands for all others. The value
-/// `None` closes the port at an address.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Targets(pub(super) BTreeMap<Option<IpAddr>, Option<Target>>);
-
-impl Targets {
-    pub(super) fn only(target: Target) -> Self {
-        Self([(None, Some(target))].into())
-    }
-
-    pub(super) fn at(&self, addr: Option<IpAddr>) -> Option<Target> {
-        *self.0.get(&addr).or_else(|| self.0.get(&None))?
-    }
-}
-
-/// Clients of a published port that the daemon serves.
-#[derive(Clone, Debug)]
-pub(crate) enum Clients {
-    /// The host's own processes, and the IPv6 clients of these ports. The host's rules forward all
-    /// others.
-    OwnAnd(RelayedPorts),
-    /// All clients that the host's firewall accepts.
-    All,
-}
-
-impl Clients {
-    pub(super) fn are_all(&self) -> bool {
-        matches!(self, Self::All)
-    }
-
-    /// Whether the daemon connects from this client's address.
-    pub(super) fn keeps_address(&self, client: IpAddr, proto: Proto, port: u16) -> bool {
-        match (self, client.to_canonical()) {
-            (Self::All, _) => true,
-            (Self::OwnAnd(ports), IpAddr::V6(ip)) => {
-                // A connection can arrive while the rules change. Policies must never take it for
-                // the host's, even if it fails without these rules.
-                let is_relayed = proto == Proto::Tcp || ports.may_include(proto, port);
-                is_relayed && !ip.is_unicast_link_local() && !is_here(client)
-            }
-            (Self::OwnAnd(_), IpAddr::V4(_)) => false,
-        }
-    }
-}
-
-/// Lets the host's rules deliver IPv6 connections for other ports to this listener.
-pub(super) fn accept_other_ports(listener: &Socket) {
-    if let Err(error) = listener.set_ip_transparent_v6(true) {
-        debug!(%error, "a listener can't serve outside IPv6 clients");
-    }
-}
-
-/// Connects from the client's address. Clients on this host are connected from the host's address
-/// in the cluster.
-pub(crate) async fn connect(client: SocketAddr, target: Target) -> io::Result<TcpStream> {
-    let client = canonical(client);
-    let target = target.for_client(client.ip());
-    let socket = Socket::new(
-        Domain::for_address(target),
-        Type::STREAM,
-        Some(Protocol::TCP),
-    )?;
-    socket.set_nonblocking(true)?;
-
-    let is_foreign = bind_foreign(&socket, SocketAddr::new(client.ip(), 0))?;
-    if is_foreign {
-        let socket = StdTcpStream::from(socket);
-        TcpSocket::from_std_stream(socket).connect(target).await
-    } else {
-        TcpStream::connect(target).await
-    }
-}
-
-/// Binds the socket to a foreign address. Leaves it unbound and returns false for an address of
-/// this host. The kernel then chooses the host's address in the cluster.
-fn bind_foreign(socket: &Socket, source: SocketAddr) -> io::Result<bool> {
-    let is_link_local = matches!(source.ip(), IpAddr::V6(ip) if ip.is_unicast_link_local());
-    if is_link_local {
-        return Err(io::ErrorKind::AddrNotAvailable.into());
-    }
-    if is_here(source.ip()) {
-        return Ok(false);
-    }
-
-    if source.is_ipv4() {
-        socket.set_ip_transparent_v4(true)?
-    } else {
-        socket.set_ip_transparent_v6(true)?
-    }
-    socket.bind(&SockAddr::from(source)).map(|()| true)
-}
 
 /// Converts an IPv4-mapped IPv6 address to IPv4.
 fn canonical(addr: SocketAddr) -> SocketAddr {
@@ -196,12 +70,11 @@ fn evict(known: &mut BTreeMap<Flow, FlowRelay>) -> Option<()> {
 pub(super) async fn relay_datagrams(
     socket: Socket,
     targets: watch::Receiver<Targets>,
-    clients: Clients,
     vacancy: Vacancy,
     limit: PortLimit,
 ) {
     let mut tasks = JoinSet::new();
-    if let Err(error) = carry(socket, targets, clients, vacancy, limit, &mut tasks).await {
+    if let Err(error) = carry(socket, targets, vacancy, limit, &mut tasks).await {
         debug!(%error, "stopped relaying a published UDP port");
     }
     tasks.shutdown().await;
@@ -210,7 +83,6 @@ pub(super) async fn relay_datagrams(
 async fn carry(
     socket: Socket,
     mut changes: watch::Receiver<Targets>,
-    clients: Clients,
     vacancy: Vacancy,
     limit: PortLimit,
     tasks: &mut JoinSet<()>,
@@ -261,6 +133,9 @@ async fn carry(
             continue;
         }
 
+        if !is_own_program(flow.client.ip()) {
+            continue;
+        }
         let mut slot = limit.try_acquire();
         if slot.is_none() && evict(&mut known).is_some() {
             slot = limit.acquire().await;
@@ -280,7 +155,6 @@ async fn carry(
             flow,
             port,
             target,
-            clients.clone(),
             queued,
             strays.clone(),
             last_packet.clone(),
@@ -333,23 +207,16 @@ fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<Option<(Flow, Ve
 async fn relay_client(
     Flow { client, local_ip }: Flow,
     port: u16,
-    target: Target,
-    clients: Clients,
+    target: SocketAddr,
     mut queued: mpsc::Receiver<Vec<u8>>,
     strays: Strays,
     last_packet: Arc<Mutex<Instant>>,
 ) -> io::Result<()> {
-    let target = target.for_client(client.ip());
     let server = udp_socket(target)?;
-    let is_foreign = bind_foreign(&server, SocketAddr::new(client.ip(), 0))?;
-    if is_foreign && !clients.keeps_address(client.ip(), Proto::Udp, port) {
-        // The packet arrived before the rules that forward it.
-        return Ok(());
-    }
     server.connect(&target.into())?;
 
     // From now on, the kernel delivers this client's packets to this socket.
-    let outside = udp_socket(target)?;
+    let outside = udp_socket(client)?;
     outside.set_reuse_address(true)?;
     outside.bind(&SocketAddr::new(local_ip, port).into())?;
     outside.connect(&client.into())?;
@@ -396,7 +263,7 @@ fn into_async(socket: Socket) -> io::Result<UdpSocket> {
 
 #[cfg(test)]
 mod tests {
-    use weft_model::ClusterId;
+    use weft_model::Proto;
     use weft_model::objects::Published;
 
     use super::super::relays::Relays;
@@ -405,8 +272,7 @@ mod tests {
     /// Returns the address of a relayed port with an echo server. It closes with the sender.
     async fn relayed_echo() -> (SocketAddr, watch::Sender<Targets>) {
         let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &ClusterId([0; 16])).unwrap();
-        let target = Target::new(plan, server.local_addr().unwrap());
+        let target = server.local_addr().unwrap();
         tokio::spawn(async move {
             let mut buffer = [0];
             while let Ok((_, client)) = server.recv_from(&mut buffer).await {
@@ -420,13 +286,7 @@ mod tests {
         let (open, targets) = watch::channel(Targets::only(target));
         let vacancy = Vacancy::new(port, Arc::default());
         let limit = Relays::default().limit_for_port("echo".to_owned(), port);
-        tokio::spawn(relay_datagrams(
-            socket.into(),
-            targets,
-            Clients::All,
-            vacancy,
-            limit,
-        ));
+        tokio::spawn(relay_datagrams(socket.into(), targets, vacancy, limit));
         (address, open)
     }
 
@@ -448,13 +308,5 @@ mod tests {
                 assert_eq!(answer, [*number]);
             }
         }
-    }
-
-    #[test]
-    fn an_outside_ipv6_client_never_connects_as_the_host() {
-        let ports = RelayedPorts::default();
-        ports.set([].into());
-        let client = "2001:db8::7".parse().unwrap();
-        assert!(Clients::OwnAnd(ports).keeps_address(client, Proto::Tcp, 8080));
     }
 }

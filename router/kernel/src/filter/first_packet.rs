@@ -1,0 +1,173 @@
+//! Lets the host's own rules for incoming traffic decide about new connections to published ports.
+//!
+//! ```text
+//! eth0 --> lb_nat: PENDING, not translated --> the host's INPUT chains --> dropped, or:
+//!      --> table ip weft: a COPY leaves by weft-loop, and the original is dropped
+//!      --> a tc filter returns the copy to eth0
+//! eth0 --> ADMITTED --> lb_nat: translated --> the host's FORWARD chains --> weft0
+//! ```
+//!
+//! Connection tracking forgets the original and remembers the copy, so all later packets are
+//! translated at once. The copy arrives at the original's device, so rules for forwarded traffic,
+//! reverse path filters and policy routing treat it like the original.
+//!
+//! The stages are packet priorities. The copy's gateway stands for its device: each gateway has its
+//! own MAC address, by which the filter selects. Rules name no device of weft's, because saved rules
+//! must load before weft starts.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use weft_model::layout::{ADMITTED, LOOP_VETH};
+use weft_model::nftables::{Family, Policy, SetKind, Table};
+use weft_model::rules;
+
+use super::bridges::device_set;
+use super::host::{Guard, device_key};
+use crate::firewall::needs::{Forwarded, Input};
+
+const PENDING: u32 = 0x7700_0010;
+const COPY: u32 = 0x7700_0020;
+/// A copy whose original lacks IPv4's flag "don't fragment", which `dup` sets.
+const FRAGMENTABLE_COPY: u32 = 0x7700_0030;
+
+/// Addresses of the gateways, which never appear in a packet. They are reserved (RFC 1112 §4), and
+/// for discarded traffic (RFC 6666).
+const GATEWAYS4: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(254, 0, 0, 0), 8);
+const GATEWAYS6: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0x100, 0, 0, 0, 0x77, 0, 0, 0), 96);
+
+/// The gateway for the copies of one device's packets, by the device's index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Gateway(pub(crate) u32);
+
+impl Gateway {
+    /// Returns `None` for an index that has no address.
+    pub(crate) fn of(index: u32) -> Option<Self> {
+        (index <= GATEWAYS4.hostmask().to_bits()).then_some(Self(index))
+    }
+
+    pub(crate) fn address(self, is_v6: bool) -> IpAddr {
+        match is_v6 {
+            false => Ipv4Addr::from_bits(GATEWAYS4.addr().to_bits() | self.0).into(),
+            true => Ipv6Addr::from_bits(GATEWAYS6.addr().to_bits() | u128::from(self.0)).into(),
+        }
+    }
+
+    /// Returns the network of all gateways.
+    pub(crate) fn network(is_v6: bool) -> IpNet {
+        match is_v6 {
+            false => GATEWAYS4.into(),
+            true => GATEWAYS6.into(),
+        }
+    }
+
+    /// Its last four bytes are the index.
+    pub(crate) fn mac(self) -> [u8; 6] {
+        let [a, b, c, d] = self.0.to_be_bytes();
+        [0x02, 0x79, a, b, c, d]
+    }
+}
+
+/// Adds the chain to which the balancer sends a first packet that is not admitted yet. Packets that
+/// return from it are translated.
+pub(super) fn judge(table: &mut Table, guard: &Guard) {
+    if guard.judged.is_empty() {
+        return table.chain("base_judge", Vec::new());
+    }
+
+    let containers = device_set(&guard.bridges.of_engines);
+    let mut rules = rules![containers.map(|set| format!("iifname {set} return"))];
+    // As in the translation, ports at one address come first.
+    let (at_all, at_one): (Vec<_>, Vec<_>) = guard.judged.iter().partition(|p| p.address.is_none());
+    rules.extend(at_one.into_iter().map(rule));
+
+    for family @ Family { version, .. } in Family::BOTH {
+        let judged = at_all.iter().copied();
+        let judged = judged.filter(|p| Family::of(p.vip) == family && p.input == Input::Judged);
+        let (single, ranges): (Vec<_>, Vec<_>) = judged.partition(|p| p.published.count() == 1);
+
+        let set = format!("base_judged{version}");
+        let ports = single.iter().map(|port| port.published);
+        let ports = ports.map(|ports| format!("{} . {}", ports.proto, ports.first));
+        table.set(&set, SetKind::Plain, "inet_proto . inet_service", ports);
+        rules.push(format!(
+            "meta nfproto ipv{version} meta l4proto . th dport @{set} goto base_pending"
+        ));
+        rules.extend(ranges.into_iter().map(rule));
+    }
+    table.chain("base_judge", rules);
+
+    // A translation that changes nothing keeps other programs from translating the packet.
+    let rules = rules![
+        "meta priority set {PENDING:#x}",
+        "dnat ip to ip daddr",
+        "dnat ip6 to ip6 daddr",
+    ];
+    table.chain("base_pending", rules);
+}
+
+fn rule(port: &Forwarded) -> String {
+    let Family { ip, version, .. } = Family::of(port.vip);
+    let to = match port.address {
+        Some(address) => format!("{ip} daddr {address}"),
+        None => format!("meta nfproto ipv{version}"),
+    };
+    let verdict = match port.input {
+        Input::Judged => "goto base_pending",
+        Input::Excepted | Input::Bypassed => "return",
+    };
+    let ports = port.published;
+    format!("{to} {} dport {} {verdict}", ports.proto, ports.numbers())
+}
+
+/// Returns the rule for outgoing packets that keeps copies on the host if their route is missing.
+pub(super) fn stray_copies(guard: &Guard) -> Option<String> {
+    let copies = format!("{{ {COPY:#x}, {FRAGMENTABLE_COPY:#x} }}");
+    let rule = format!("meta priority {copies} oifname != \"{LOOP_VETH}\" counter drop");
+    (!guard.judged.is_empty()).then_some(rule)
+}
+
+/// Returns the table `ip weft` or `ip6 weft`. The family `inet` has no `dup`. `devices` are those at
+/// which clients can arrive. In a user namespace, rules can't change packets.
+pub(crate) fn copying(
+    devices: &BTreeMap<Gateway, String>,
+    is_v6: bool,
+    changes_packets: bool,
+) -> Table {
+    let mut table = Table::default();
+    let restores_flag = changes_packets && !is_v6;
+
+    // Only the confirmation of the connection comes later.
+    let hook = format!("filter hook input priority {}", i32::MAX - 1);
+    let rules = rules!["meta priority {PENDING:#x} goto copy"];
+    table.base_chain("accepted", &hook, Policy::Accept, rules);
+
+    let copies = devices.iter().map(|(gateway, name)| {
+        let (suffix, key) = device_key(gateway.0, name);
+        format!("iif{suffix} {key} dup to {} drop", gateway.address(is_v6))
+    });
+    let rules = rules![
+        "meta priority set {COPY:#x}",
+        restores_flag.then(|| {
+            format!("ip frag-off & 0x4000 == 0 meta priority set {FRAGMENTABLE_COPY:#x}")
+        }),
+        copies,
+        "drop",
+    ];
+    table.chain("copy", rules);
+
+    let admit = format!("meta priority set {ADMITTED:#x}");
+    let rules = rules![
+        "meta priority {COPY:#x} meta mark set 0 {admit}",
+        restores_flag.then(|| {
+            format!(
+                "meta priority {FRAGMENTABLE_COPY:#x} meta mark set 0 ip frag-off set 0 {admit}"
+            )
+        }),
+    ];
+    // After reassembly, and before other programs' rules, which set the mark again.
+    let hook = "filter hook prerouting priority raw - 10";
+    table.base_chain("returned", hook, Policy::Accept, rules);
+    table
+}
