@@ -21,7 +21,8 @@ class Entry:
 class Invitation:
     def __init__(self, text: str) -> None:
         require(text.startswith("weft1_"), "an invitation begins with weft1_")
-        data = urlsafe_b64decode(text.removeprefix("weft1_") + "==")
+        start, _, end = text.removeprefix("weft1_").partition(".")
+        data, self.proof = urlsafe_b64decode(start + "=="), urlsafe_b64decode(end + "==")
         content, checksum = data[:-4], data[-4:]
         require(sha256(content)[:4] == checksum, "wrong checksum of the invitation")
         self.signed_body, self.secret = content[:-32], content[-32:]
@@ -32,6 +33,9 @@ class Invitation:
         entries = [Entry(reader) for _ in range(reader.varint())]
         reader.end()
         verify(issuer, b"weft invitation 1", self.signed_body)
+        if self.id.endswith(b"weft"):
+            digest = sha256(b"weft invitation proof 1" + self.proof)
+            require(self.id == digest[:12] + b"weft", "wrong proof of the invitation")
         members = [entry for entry in entries if entry.addresses]
         require(bool(members), "the invitation has no address")
         self.member = members[0]

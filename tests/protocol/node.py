@@ -37,6 +37,8 @@ TIMEOUT = 30
 READY, CHUNK, MISSING, DONE = (CONTROL + varint(variant) for variant in range(4))
 MAX_MISSING = 32
 JOIN_INDEX_BIT = 2**31
+# Type and length of the extra field.
+PROOF_FIELD = bytes([4, 16])
 
 
 def retries() -> range:
@@ -62,7 +64,8 @@ class Node:
         claim += identity.noise_key + invitation.member.noise_key
         payload = identity.node_id + sized(identity.signing_key.sign(claim))
         payload += sized(self.name.encode()) + varint(self.generation)
-        payload += capabilities(cipher) + sized(LEVEL)
+        proof = PROOF_FIELD + invitation.proof if invitation.proof else b""
+        payload += capabilities(cipher) + sized(LEVEL + proof)
         for _ in retries():
             handshake = JoinHandshake(self._attempt(cipher, payload, JOIN_INDEX_BIT), invitation)
             if session := self._initiate(handshake):

@@ -2,19 +2,21 @@
 //! `weft up --join` accepts them.
 //!
 //! ```text
-//! weft1_ base64url( signed body | secret 32 | first 4 of SHA-256 over both )
+//! weft1_ base64url( signed body | secret 32 | first 4 of SHA-256 over both ) . base64url( proof 16 )
 //! signed body = version 1 | bincode(TokenBody) | Ed25519 signature of its issuer 64
 //! secret      = HKDF(cluster secret, signed body)
 //! ```
 //!
 //! The secret is derived from the body, so any member can verify a token that it has never seen,
-//! and a forged body has no valid secret.
+//! and a forged body has no valid secret. The [`Proof`] shows that a node has the token itself, and
+//! has not only watched a join. Tokens of 0.7.0 have none, and that release ignores it.
 //!
 //! A member's DNS name is an entry of its own after the member's entry. It has no addresses, and
 //! its id and key contain the name's letters. Another such entry limits the rights of nodes that
 //! join with the token. Released versions skip entries without addresses.
 
 mod pasted;
+mod proof;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -36,6 +38,8 @@ use weft_model::underlay::{HostName, UnderlayAddr};
 use weft_model::wire;
 use weft_model::{ClusterId, NodeId, Secret};
 
+pub use proof::Proof;
+
 /// Limit of the members in a token.
 pub const MAX_MEMBERS: usize = 5;
 /// Limit of the addresses per member.
@@ -43,6 +47,8 @@ pub const MAX_ADDRESSES: usize = 4;
 /// Length of the longest signed body in bytes. It is sent in the first datagram, beside the
 /// handshake.
 pub const MAX_SIGNED: usize = 880;
+/// The same for a token with a proof, which that datagram carries with its type and length.
+const MAX_SIGNED_WITH_PROOF: usize = MAX_SIGNED - proof::LEN - 2;
 
 /// First letters of every token.
 pub const PREFIX: &str = "weft1_";
@@ -174,7 +180,7 @@ impl TokenMember {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenBody {
     pub cluster: ClusterId,
-    /// Random id, by which the issuer counts uses.
+    /// [`Proof::token_id`], by which the issuer counts uses.
     pub id: [u8; 16],
     pub issuer: NodeId,
     /// Seconds since 1970.
@@ -188,6 +194,18 @@ pub struct TokenBody {
 }
 
 impl TokenBody {
+    /// Whether a node that presents this proof, or none, has the whole token.
+    pub(crate) fn is_proven_by(&self, proof: Option<&Proof>) -> bool {
+        !proof::is_required(&self.id) || proof.is_some_and(|proof| proof.token_id() == self.id)
+    }
+
+    /// Removes the last address of the last member that has several.
+    fn drop_address(&mut self) -> Option<SocketAddr> {
+        let mut members = self.members.iter_mut();
+        let member = members.rfind(|member| member.addresses.len() > 1)?;
+        member.addresses.pop()
+    }
+
     /// The entries that stand for members, and not for names or rights.
     pub fn contacts(&self) -> impl Iterator<Item = &TokenMember> {
         self.members.iter().filter(|entry| entry.is_member())
@@ -280,6 +298,7 @@ pub struct Token {
     body: TokenBody,
     signed: Vec<u8>,
     secret: Secret<32>,
+    proof: Option<Proof>,
 }
 
 impl Token {
@@ -295,20 +314,35 @@ impl Token {
             member.addresses.truncate(MAX_ADDRESSES);
         }
 
-        let mut signed = vec![VERSION];
-        signed.extend_from_slice(&wire::encode(&body));
+        let max = match proof::is_required(&body.id) {
+            true => MAX_SIGNED_WITH_PROOF,
+            false => MAX_SIGNED,
+        };
+        let unsigned = |body: &TokenBody| [vec![VERSION], wire::encode(body)].concat();
+        while unsigned(&body).len() + SIGNATURE > max {
+            body.drop_address().ok_or(TokenError::TooBig)?;
+        }
+
+        let mut signed = unsigned(&body);
         let signature = issuer.sign(&to_sign(&signed));
         signed.extend_from_slice(&signature);
-        if signed.len() > MAX_SIGNED {
-            return Err(TokenError::TooBig);
-        }
 
         let secret = secret_of(cluster_secret, &signed);
         Ok(Self {
             body,
             signed,
             secret,
+            proof: None,
         })
+    }
+
+    /// Adds the proof from which the token's id was derived.
+    #[must_use]
+    pub fn with_proof(self, proof: Proof) -> Self {
+        Self {
+            proof: Some(proof),
+            ..self
+        }
     }
 
     /// Finds and reads the token in a text, whatever is around it or between its letters.
@@ -316,7 +350,7 @@ impl Token {
         pasted::find(text)
     }
 
-    /// Decodes the letters after the prefix.
+    /// Decodes the letters between the prefix and the proof.
     fn decode(encoded: &str) -> Result<Self, TokenError> {
         let bytes = BASE64URL_NOPAD
             .decode(encoded.as_bytes())
@@ -333,6 +367,7 @@ impl Token {
             body,
             signed: signed.to_vec(),
             secret: Secret::new(secret),
+            proof: None,
         })
     }
 
@@ -355,11 +390,19 @@ impl Token {
         bytes.extend_from_slice(self.secret.expose());
         let checksum = sha256(&bytes);
         bytes.extend_from_slice(&checksum[..CHECKSUM]);
-        format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&bytes))
+        let text = format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&bytes));
+        match &self.proof {
+            Some(proof) => format!("{text}.{}", proof.text()),
+            None => text,
+        }
     }
 
     pub fn body(&self) -> &TokenBody {
         &self.body
+    }
+
+    pub fn proof(&self) -> Option<&Proof> {
+        self.proof.as_ref()
     }
 
     pub(crate) fn signed(&self) -> &[u8] {
@@ -445,8 +488,32 @@ mod tests {
     pub(super) fn token(members: usize, addresses: usize) -> (Token, Secret<32>) {
         let issuer = Identity::generate(&mut Random::from_seed([1; 32]));
         let secret = Secret::new([5; 32]);
-        let token = Token::issue(&issuer, &secret, body(members, addresses)).unwrap();
-        (token, secret)
+        let proof = Proof::from_bytes(&[9; 16]).unwrap();
+        let body = TokenBody {
+            id: proof.token_id(),
+            ..body(members, addresses)
+        };
+        let token = Token::issue(&issuer, &secret, body).unwrap();
+        (token.with_proof(proof), secret)
+    }
+
+    #[test]
+    fn a_token_with_a_proof_has_its_golden_text() {
+        let (_, rest) = crate::vectors::UNRELEASED.split_once("\ntoken\n").unwrap();
+        let golden = rest.lines().next().unwrap().trim();
+        let (token, _) = token(1, 1);
+        assert_eq!(token.text(), golden);
+        assert_eq!(Token::parse(golden), Ok(token));
+    }
+
+    #[test]
+    fn a_token_is_incomplete_without_its_own_proof() {
+        let text = token(1, 1).0.text();
+        let (start, _) = text.split_once('.').unwrap();
+        let other = Proof::from_bytes(&[8; 16]).unwrap().text();
+        for text in [start, &text[..text.len() - 1], &format!("{start}.{other}")] {
+            assert_eq!(Token::parse(text), Err(TokenError::Garbled), "{text}");
+        }
     }
 
     #[test]
@@ -464,7 +531,7 @@ mod tests {
     #[test]
     fn the_largest_token_fits_and_larger_ones_are_shortened() {
         let (token, _) = token(7, 9);
-        assert!(token.signed().len() <= MAX_SIGNED);
+        assert!(token.signed().len() <= MAX_SIGNED_WITH_PROOF);
         assert_eq!(token.body().members.len(), MAX_MEMBERS);
         assert_eq!(token.body().members[0].addresses.len(), MAX_ADDRESSES);
         assert_eq!(Token::parse(&token.text()).unwrap(), token);
@@ -570,5 +637,6 @@ mod tests {
         let shown = format!("{token:?}");
         assert!(shown.contains("***"));
         assert!(!shown.contains(&format!("{:?}", token.secret().expose())));
+        assert!(!shown.contains(&format!("{:?}", token.proof().unwrap().expose())));
     }
 }

@@ -163,7 +163,8 @@ impl Keys {
         let token = Token::parse(text).ok()?;
         let issuer = self.host(&token.body().issuer.0);
         let again = Token::issue(issuer, &self.secret, token.body().clone()).ok()?;
-        Some(again.text())
+        let proof = token.proof().cloned();
+        Some(proof.into_iter().fold(again, Token::with_proof).text())
     }
 
     /// Parses a row of the store and serializes its value again.

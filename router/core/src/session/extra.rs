@@ -7,6 +7,7 @@
 //! | 1 | [`Level`] of the sender, big endian |
 //! | 2 | for joining nodes: the cluster's range, as address (4 bytes) and prefix length (1) |
 //! | 3 | id of the sender's [key share](super::hybrid) (16 bytes) |
+//! | 4 | from joining nodes: the [`Proof`] of their token (16 bytes) |
 //!
 //! In an initiation, the last 96 bytes of the public key follow the id of the share.
 
@@ -15,11 +16,13 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 
 use super::hybrid::ShareId;
+use crate::token::Proof;
 use weft_model::objects::Level;
 
 const LEVEL: u8 = 1;
 const RANGE: u8 = 2;
 const SHARE: u8 = 3;
+const PROOF: u8 = 4;
 
 pub(super) fn of_level(level: Level) -> Vec<u8> {
     field(LEVEL, &level.to_bits().to_be_bytes())
@@ -29,6 +32,14 @@ pub(super) fn of_level(level: Level) -> Vec<u8> {
 pub(super) fn level(extra: &[u8]) -> Level {
     let bytes = find(extra, LEVEL).and_then(|value| value.first_chunk());
     Level::from_bits(bytes.map_or(0, |bytes| u32::from_be_bytes(*bytes)))
+}
+
+pub(super) fn of_proof(proof: &Proof) -> Vec<u8> {
+    field(PROOF, proof.expose())
+}
+
+pub(super) fn proof(extra: &[u8]) -> Option<Proof> {
+    Proof::from_bytes(find(extra, PROOF)?)
 }
 
 /// Field that announces a key share, with the bytes that the share lacks.

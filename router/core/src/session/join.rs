@@ -3,8 +3,8 @@
 //! ```text
 //! joiner                                              member
 //! | join-init: signed body of the invitation in clear,   |  length, mac1 (keyed by the
-//! |   Noise IKpsk1 {id, name, signature}                 |  invitation's secret), rate, cookie,
-//! |----------------------------------------------------->|  Diffie-Hellman, signature, expiry
+//! |   Noise IKpsk1 {id, name, signature, proof}          |  invitation's secret), rate, cookie,
+//! |----------------------------------------------------->|  Diffie-Hellman, signature, proof
 //! |                                                      |  Request: the caller asks its issuer,
 //! |                                                      |  and decides
 //! |                                 join-response: status|
@@ -18,9 +18,9 @@
 //! ```
 //!
 //! With IKpsk2 instead of IKpsk1 a member would answer before it could detect a wrong secret. A
-//! sender without a valid secret gets no answer; with an expired or used-up token it gets an
-//! encrypted refusal. The joining node repeats each message until it is answered. Repeated messages
-//! have no further effect: one key counts as one use.
+//! sender without a valid secret gets no answer; without the proof, or with an expired or used-up
+//! token, it gets an encrypted refusal. The joining node repeats each message until it is answered.
+//! Repeated messages have no further effect: one key counts as one use.
 //!
 //! A member that the node can't reach may begin with a [`Call`].
 

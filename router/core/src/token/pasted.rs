@@ -1,7 +1,7 @@
 //! Finds a token in pasted text: a command line, JSON, or a mail that was wrapped, quoted or
 //! reformatted.
 
-use super::{MAX_TEXT, PREFIX, Token, TokenError};
+use super::{MAX_TEXT, PREFIX, Proof, Token, TokenError, proof};
 
 /// Length of a signature, a secret and a checksum in base64: no token is shorter.
 const MIN_ENCODED: usize = 134;
@@ -57,7 +57,8 @@ fn as_printed(text: &str) -> String {
 fn leading_token(text: &str) -> Option<Token> {
     let mut encoded = String::new();
     let pieces = text.split(|c| !is_base64url(c));
-    for piece in pieces.filter(|piece| !piece.is_empty()) {
+    let mut pieces = pieces.filter(|piece| !piece.is_empty());
+    while let Some(piece) = pieces.next() {
         encoded.push_str(piece);
         if encoded.len() > MAX_TEXT {
             return None;
@@ -65,10 +66,22 @@ fn leading_token(text: &str) -> Option<Token> {
         if encoded.len() >= MIN_ENCODED
             && let Ok(token) = Token::decode(&encoded)
         {
-            return Some(token);
+            return completed(token, pieces);
         }
     }
     None
+}
+
+/// Adds the proof in the next pieces to a token that needs one.
+fn completed<'a>(token: Token, pieces: impl Iterator<Item = &'a str>) -> Option<Token> {
+    if token.body().is_proven_by(None) {
+        return Some(token);
+    }
+
+    let letters: String = pieces.flat_map(str::chars).take(proof::LETTERS).collect();
+    let proof = Proof::from_text(&letters)?;
+    let is_own = token.body().is_proven_by(Some(&proof));
+    is_own.then(|| token.with_proof(proof))
 }
 
 fn is_base64url(c: char) -> bool {

@@ -123,13 +123,14 @@ pub(super) fn join_payload() -> Vec<u8> {
     let who = identity(3);
     let capabilities = Capabilities::new(CIPHER);
     let name: Label = label("newcomer");
+    let proof = SCENE.token.proof().expect("a new invitation").expose();
     wire::encode(&(
         who.id(),
         vec![0u8; 64],
         name,
         Generation(8),
         capabilities,
-        level_field(),
+        [&level_field()[..], &[4, 16], proof].concat(),
     ))
 }
 

@@ -330,3 +330,37 @@ fn duplicate_host_names_are_reported() {
         !is_reported(&h1) && !is_reported(&h2)
     });
 }
+
+#[test]
+fn a_token_without_its_proof_admits_nobody_and_stays_unused() {
+    let lab = Lab::new("proof");
+    let hosts = lab.two();
+    let [h1, h2] = &hosts;
+    h1.up(&[]);
+    let token = h1.token(&[]);
+
+    // A member that has watched a join can derive the text before the dot.
+    let (derived, _) = token.split_once('.').unwrap();
+    for text in [derived.to_owned(), format!("{derived}.{}", "A".repeat(22))] {
+        let error = h2.join_with(&text).fails_with(1);
+        assert!(error.contains("missing or wrong letters"), "{error}");
+    }
+    assert_eq!(h1.status()["nodes"], 1);
+
+    h2.join_with(&token).ok();
+    lab.wait_members(&hosts);
+}
+
+#[test]
+fn a_reusable_token_admits_a_host_while_its_issuer_is_down() {
+    let lab = Lab::new("issuer-down");
+    let subnet = lab.subnet("a");
+    let hosts = ["h1", "h2"].map(|name| lab.host(name, &subnet));
+    lab.cluster(&hosts);
+    let [h1, h2] = &hosts;
+    let token = h1.token(&["--reusable"]);
+    h1.kill9();
+
+    lab.host("h3", &subnet).join_with(&token).ok();
+    assert_eq!(h2.status()["nodes"], 3);
+}

@@ -209,11 +209,17 @@ fn share_a_policy(lab: &Lab, [h1, h2]: [&Host; 2], [a, b]: [&Container; 2]) {
 fn are_one_cluster(name: &str, releases: [Release; 2]) {
     let lab = Lab::new(name);
     let hosts = lab.two();
+    let [h1, h2] = &hosts;
+    // Both releases can use a token of the previous one.
+    h1.install(PREVIOUS);
+    h1.up(&[]);
+    let token = h1.token(&[]);
     for (host, release) in hosts.iter().zip(releases) {
         host.install(release);
     }
-    lab.cluster(&hosts);
-    let [h1, h2] = &hosts;
+    h1.weft(&["restart"]).ok();
+    h2.join_with(&token).ok();
+    lab.wait_members(&hosts);
     let (a, b) = (h1.serve("a", &["web"]), h2.serve("b", &["web"]));
     lab.wait("containers talk both ways", 20, || {
         a.pings(&b.ip().to_string()) && b.pings(&a.ip().to_string())
@@ -259,6 +265,16 @@ fn a_host_of_today_joins_one_of_0_7_0() {
 #[test]
 fn a_host_of_0_7_0_joins_one_of_today() {
     are_one_cluster("7-joins-new", [Release::Current, PREVIOUS]);
+}
+
+#[test]
+fn a_host_of_0_7_0_learns_that_it_is_too_old_for_a_token_of_today() {
+    let lab = Lab::new("7-new-token");
+    let [h1, h2] = lab.two();
+    h1.up(&[]);
+    h2.install(PREVIOUS);
+    let error = h2.join_with(&h1.token(&[])).fails_with(1);
+    assert!(error.contains("install weft 0.8.0"), "{error}");
 }
 
 /// Everything a host reports that stays the same without changes.

@@ -31,6 +31,7 @@ fn forged_invitation(stage: &mut Stage) -> String {
     let secret = stage.secret(1).unwrap();
     Token::issue(&stage.identity(1), &secret, real.body().clone())
         .unwrap()
+        .with_proof(real.proof().unwrap().clone())
         .text()
 }
 

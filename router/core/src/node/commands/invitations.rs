@@ -9,7 +9,7 @@ use crate::node::peers::Peers;
 use crate::node::replica::Replica;
 use crate::roster::Rights;
 use crate::session::Trust;
-use crate::token::{MAX_ADDRESSES, MAX_MEMBERS, Token, TokenBody, TokenMember};
+use crate::token::{MAX_ADDRESSES, MAX_MEMBERS, Proof, Token, TokenBody, TokenMember};
 use weft_model::control::TokenRequest;
 use weft_model::objects::NodeInfo;
 use weft_model::public::is_public;
@@ -46,9 +46,10 @@ pub(in crate::node) fn mint_token(
     let is_limited = rights != Rights::ALL || request.ephemeral;
     let limit = is_limited.then(|| TokenMember::limiting(rights, request.ephemeral));
 
+    let proof = Proof::generate(random);
     let body = TokenBody {
         cluster: replica.meta.cluster,
-        id: random.bytes(),
+        id: proof.token_id(),
         issuer: replica.id(),
         issued_at,
         expires_at: issued_at + request.ttl_secs,
@@ -66,6 +67,7 @@ pub(in crate::node) fn mint_token(
     }
 
     Token::issue(&replica.me, replica.meta.secrets.latest(), body)
+        .map(|token| token.with_proof(proof))
         .map_err(|error| CommandError::new(ErrorKind::Internal, error.to_string()))
 }
 

@@ -286,13 +286,14 @@ impl Joiner {
         let body = self.token.body();
         let noise_public = self.identity.noise_public();
         let claim = claim(&body.cluster, &body.id, &noise_public, &member.noise_key);
+        let proof = self.token.proof().map(extra::of_proof);
         let payload = JoinPayload {
             node: self.identity.id(),
             signature: self.identity.sign(&claim).to_vec(),
             name: self.config.name.clone(),
             generation: self.config.generation,
             capabilities: Capabilities::new(self.config.cipher),
-            extra: extra::of_level(Level::OURS),
+            extra: [extra::of_level(Level::OURS), proof.unwrap_or_default()].concat(),
         };
 
         let terms = Terms {

@@ -42,6 +42,9 @@ const FORGET_AFTER: Duration = Duration::from_secs(60);
 const SESSIONS: usize = 4;
 const REPLACED: &str =
     "the cluster's secret was replaced after this invitation; create a new one with: weft token";
+/// An honest node lacks the proof only if its release does not know proofs.
+const UNPROVEN: &str =
+    "this host's weft is too old for the cluster's new invitations; install weft 0.8.0 or later";
 
 /// Identifies a joining node from [`JoinEvent::Request`] to [`JoinEvent::Done`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,8 +63,8 @@ pub struct JoinRequest {
     pub name: NodeName,
     pub generation: Generation,
     pub level: Level,
-    /// Its token: signed by `token.issuer`, and not expired. Whether the issuer is a member is not
-    /// checked.
+    /// Its token: signed by `token.issuer`, proven, and not expired. Whether the issuer is a member
+    /// is not checked.
     pub token: TokenBody,
 }
 
@@ -333,7 +336,9 @@ impl JoinResponder {
             theirs: payload.capabilities,
         };
         let is_replaced = cluster == self.cluster && secret != secret_of(secrets.latest(), signed);
-        let refusal = if is_replaced {
+        let refusal = if !token.is_proven_by(extra::proof(&payload.extra).as_ref()) {
+            Some(Verdict::Refused(UNPROVEN.to_owned()))
+        } else if is_replaced {
             Some(Verdict::Refused(REPLACED.to_owned()))
         } else {
             token.is_expired(wall).then_some(Verdict::Expired)

@@ -8,7 +8,7 @@ use crate::crypto::{Cipher, Random};
 use crate::identity::Identity;
 use crate::session::cookie::MACS;
 use crate::session::drops::DropReason;
-use crate::token::{Token, TokenBody, TokenMember};
+use crate::token::{Proof, Token, TokenBody, TokenMember, read_body};
 use crate::vm::VmGeneration;
 use weft_model::in_use::{InUse, User};
 use weft_model::underlay::UnderlayAddr;
@@ -63,10 +63,23 @@ struct Net {
     events: Vec<JoinerEvent>,
 }
 
+fn proof() -> Proof {
+    Proof::from_bytes(&[4; 16]).unwrap()
+}
+
+/// Returns the same token as 0.7.0 would have issued it.
+fn without_proof(token: &Token, issuer: &Identity, secret: &Secret<32>) -> Token {
+    let body = TokenBody {
+        id: [4; 16],
+        ..token.body().clone()
+    };
+    Token::issue(issuer, secret, body).unwrap()
+}
+
 fn token_for(members: &[Identity], secret: &Secret<32>, cluster: u8) -> Token {
     let body = TokenBody {
         cluster: ClusterId([cluster; 16]),
-        id: [4; 16],
+        id: proof().token_id(),
         issuer: members[0].id(),
         issued_at: WALL,
         expires_at: WALL + 3600,
@@ -82,7 +95,8 @@ fn token_for(members: &[Identity], secret: &Secret<32>, cluster: u8) -> Token {
             })
             .collect(),
     };
-    Token::issue(&members[0], secret, body).unwrap()
+    let token = Token::issue(&members[0], secret, body).unwrap();
+    token.with_proof(proof())
 }
 
 fn join_config() -> JoinConfig {
@@ -280,6 +294,42 @@ fn a_joining_node_gets_its_welcome() {
     assert_eq!(member.requests[0].name.as_str(), "new-host");
     assert_eq!(member.requests[0].generation, Generation(7));
     assert_eq!(net.joiner.deadline(), None);
+}
+
+#[test]
+fn a_member_that_watches_a_join_cannot_use_its_token() {
+    let mut net = Net::new(2, 2);
+    net.run(secs(1));
+    assert!(net.welcomed());
+    let shows_proof = |bytes: &[u8]| bytes.windows(16).any(|part| part == proof().expose());
+    assert!(!net.log.iter().any(|(_, _, bytes)| shows_proof(bytes)));
+
+    // Signatures are deterministic, so this is all that the body and the cluster's secret give.
+    let (signed, _) = split_init(&net.log[0].2).unwrap();
+    let body = read_body(signed).unwrap();
+    let watched = Token::issue(&net.members[0].identity, &net.cluster_secret, body).unwrap();
+    assert_eq!(watched.signed(), signed);
+
+    let guess = Proof::from_bytes(&watched.body().id).unwrap();
+    for token in [watched.clone(), watched.with_proof(guess)] {
+        net.use_token(token);
+        net.run(secs(20));
+        let is_refused = matches!(net.events[..], [JoinerEvent::Refused(_)]);
+        assert!(is_refused, "{:?}", net.events);
+    }
+    // Without a request, no use is counted either.
+    let requests = net.members.iter().map(|member| member.requests.len());
+    assert_eq!(Vec::from_iter(requests), [1, 0]);
+}
+
+#[test]
+fn a_token_of_0_7_0_needs_no_proof() {
+    let mut net = Net::new(1, 2);
+    let today = token_for(&net.identities(), &net.cluster_secret, 1);
+    let token = without_proof(&today, &net.members[0].identity, &net.cluster_secret);
+    net.use_token(Token::parse(&token.text()).unwrap());
+    net.run(secs(1));
+    assert!(net.welcomed());
 }
 
 #[test]
@@ -515,7 +565,7 @@ fn the_longest_token_fits_the_first_datagram() {
         in_use: Vec::new(),
     };
     let identity = Identity::generate(&mut random);
-    net.joiner = Joiner::new(identity, token, config, random, net.now);
+    net.joiner = Joiner::new(identity, token.with_proof(proof()), config, random, net.now);
     let mut out = Vec::new();
     net.joiner.expire(net.now, &mut out);
     let [JoinerEvent::Send { datagram, .. }] = &out[..] else {
@@ -570,7 +620,7 @@ fn a_node_without_answer_by_udp_tries_tcp() {
             member.tcp_port = std::num::NonZeroU16::new(LISTENS);
         }
         let token = Token::issue(&net.members[0].identity, &net.cluster_secret, body).unwrap();
-        net.use_token(token);
+        net.use_token(token.with_proof(proof()));
         net.welcome = vec![7; 50_000];
         if no_udp {
             net.dead = [1, 2, 101, 102, JOINER].map(addr).to_vec();
@@ -635,8 +685,9 @@ fn replayed_calls_cause_few_initiations_and_no_longer_wait() {
 #[test]
 fn call_and_its_request_keep_their_format() {
     let member = Identity::from_bytes(&Secret::new([1; 64]));
-    let token = token_for(std::slice::from_ref(&member), &Secret::new([2; 32]), 1);
-    let call = Call::new(&token, &member.id());
+    let secret = Secret::new([2; 32]);
+    let token = token_for(std::slice::from_ref(&member), &secret, 1);
+    let call = Call::new(&without_proof(&token, &member, &secret), &member.id());
     let at = vec![([192, 0, 2, 1], 6783).into()];
     let request = weft_model::wire::encode(&crate::node::io::Request::Call { call, at });
 
