@@ -470,8 +470,7 @@ mod tests {
             ]
         );
         let labels: Vec<String> = record_labels(&web, &networks["weft"]).into_keys().collect();
-        let wanted =
-            "com.docker.compose.project tier weft.check weft.compose weft.names weft.weight";
+        let wanted = "com.docker.compose.project weft.check weft.compose weft.names weft.weight";
         assert_eq!(labels.join(" "), wanted);
     }
 

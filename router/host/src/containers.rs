@@ -4,6 +4,7 @@ pub mod names_inside;
 pub(crate) mod namespaces;
 pub mod private_names;
 pub mod project_names;
+mod requested_labels;
 pub mod stops;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,7 @@ use weft_life::{Attachment, Attachments};
 use weft_model::EndpointId;
 use weft_model::objects::Which;
 
+use requested_labels::RequestedLabels;
 use stops::Stops;
 
 use crate::reconcile::namespaces::Namespaces;
@@ -34,6 +36,7 @@ pub struct Containers {
     /// `None` until all containers were checked once.
     pub(crate) ipv4_only: watch::Sender<Option<Ipv4OnlyPorts>>,
     pub stops: Stops,
+    pub(crate) requested_labels: RequestedLabels,
 }
 
 impl Namespaces for Containers {
@@ -54,6 +57,7 @@ impl Containers {
             ports: tokio::sync::Mutex::default(),
             ipv4_only: watch::Sender::default(),
             stops: Stops::default(),
+            requested_labels: RequestedLabels::default(),
         }
     }
 

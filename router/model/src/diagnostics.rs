@@ -11,6 +11,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde::{Deserialize, Serialize};
 
 use crate::control::{Subject, Warning};
+use crate::objects::Labels;
 use crate::objects::{BackendPorts, Rule};
 use crate::ports::firewall::{FirewallQuery, Place};
 use crate::ports::rows::HostRow;
@@ -177,6 +178,9 @@ pub enum Question {
         /// Continue after the item with this number.
         after: Option<u64>,
     },
+    /// Makes that host put these labels into the records of the containers that match, for a rule
+    /// or service that follows. The answer is an empty list, once all hosts have those records.
+    Select { selectors: Vec<Labels> },
 }
 
 /// A host's version, and as many of its warnings as fit one answer.

@@ -6,9 +6,10 @@ use crate::admissions::declared_clients;
 use crate::objects::{
     ALLOW_FROM_LABEL, CHECK_LABEL, Check, CheckError, Details, Endpoint, FULL_NAMES_LABEL,
     LOCAL_PORTS_LABEL, Labels, MAX_WEIGHT, POD_LABEL, PORTS_LABEL, PUBLISH_LABEL, PortError,
-    QualifiedName, REPLICATED_LABEL, RuleError, SCHEDULER_LABEL, SERVICE_LABEL, SHARE_MOUNTS_LABEL,
-    SLOW_START_LABEL, Scheduling, SchedulingError, Selector, WEFT_PREFIX, WEIGHT_LABEL,
-    common_labels, is_declared, parse_slow_start, read_allow_from, read_declared_ports,
+    QualifiedName, REPLICATED_LABEL, Rule, RuleError, SCHEDULER_LABEL, SERVICE_LABEL,
+    SHARE_MOUNTS_LABEL, SLOW_START_LABEL, Scheduling, SchedulingError, Selector, WEFT_PREFIX,
+    WEIGHT_LABEL, common_labels, is_declared, is_interpreted, parse_slow_start, read_allow_from,
+    read_declared_ports,
 };
 use crate::view::View;
 use crate::{Label, NameError, ServiceName, command};
@@ -76,8 +77,8 @@ enum NoEffect {
 pub struct Selected {
     /// The values of each key.
     values: BTreeMap<String, BTreeSet<String>>,
-    /// Stored forms of names such as `shop/web`. Their labels count only together, because most
-    /// containers of other projects have some of them.
+    /// Labels that count only together: requested selectors, and the stored forms of names such as
+    /// `shop/web`, because most containers of other projects have some of their labels.
     names: BTreeSet<Labels>,
 }
 
@@ -110,6 +111,33 @@ impl Selected {
             selected.add_selector(client);
         }
         selected
+    }
+
+    /// Adds selectors, each of which matches the containers that have all of its labels.
+    #[must_use]
+    pub fn with(mut self, selectors: impl IntoIterator<Item = Labels>) -> Self {
+        self.names.extend(selectors);
+        self
+    }
+
+    /// Whether the records of the containers that match a selector have its labels already.
+    pub fn covers(&self, selector: &Labels) -> bool {
+        let keys = self.keys(selector);
+        let mut needed = selector.keys();
+        needed.all(|key| is_interpreted(key) || keys.contains(key))
+    }
+
+    /// Returns each label that a rule names, as a selector of its own.
+    pub fn by_rule(rule: &Rule) -> Vec<Labels> {
+        let mut selected = Self::default();
+        selected.add_selector(&rule.from);
+        selected.add_selector(&rule.to.at);
+
+        let each = |(key, values): (String, BTreeSet<String>)| {
+            let values = values.into_iter();
+            values.map(move |value| Labels::from([(key.clone(), value)]))
+        };
+        selected.values.into_iter().flat_map(each).collect()
     }
 
     fn add_selector(&mut self, selector: &Selector) {
@@ -302,7 +330,6 @@ fn require(holds: bool, otherwise: NoEffect) -> Result<(), NoEffect> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::objects::Rule;
     use crate::view::Admitted;
     use crate::{AddressPlan, ClusterId, EndpointId, NodeId};
 

@@ -93,6 +93,11 @@ impl Daemon {
                 let items = self.flows().map_for_member(after).await;
                 Ok(items.map_err(|error| error.0)?)
             }
+            Question::Select { selectors } => {
+                let selected = self.containers.select_labels(&self.core, from, selectors);
+                selected.await.map_err(|error| error.0)?;
+                Ok(b"[]".to_vec())
+            }
             Question::Readers => {
                 let readers = self.docker_api.readers().await?;
                 Ok(serde_json::to_vec(&readers)?)

@@ -175,7 +175,11 @@ impl Attacher {
     ) -> Vec<DaemonWarning> {
         let mut before = std::mem::take(applied);
         let mut warnings = BTreeSet::new();
-        let selected = Selected::of(view);
+        let requested = &self.containers.requested_labels;
+        if let Some(end) = requested.deadline() {
+            passes.repeat_at(end);
+        }
+        let selected = requested.selected(view);
 
         for endpoint in view.own_endpoints().filter(|e| e.is_workload()) {
             let Some((details, is_of_docker)) = self.details_of(endpoint) else {
@@ -263,6 +267,7 @@ pub async fn watch(attacher: Attacher, reported: Reported) {
         .core
         .passes()
         .also_on(changes)
+        .also_on(attacher.containers.requested_labels.changes())
         .with_pause(PASS_INTERVAL);
     let mut applied = BTreeMap::new();
 

@@ -10,6 +10,7 @@ use weft_core::node::Command;
 use weft_model::admissions::is_limited;
 use weft_model::diagnostics::Question;
 use weft_model::explain::{self, Facts};
+use weft_model::labels::Selected;
 use weft_model::objects::{
     ALLOW_FROM_LABEL, DeclarationRow, Domain, Endpoint, Explanation, ModeSpec, PolicyChange,
     PolicyChanges, PolicyMode, PolicyView, Rule, RuleRow, Selector, Suggestions, UnmatchedRow,
@@ -67,6 +68,13 @@ impl Policy {
 
     /// Returns the rows of the new rules when this host's kernel applies them.
     pub async fn change_policy(self, request: PolicyChanges) -> Result<Vec<RuleRow>, ApiError> {
+        let rules = request.changes.iter().filter_map(|change| match change {
+            PolicyChange::Allow(rule) => Some(rule),
+            _ => None,
+        });
+        let labels = rules.flat_map(Selected::by_rule).collect();
+        self.containers.request_labels(&self.core, labels).await?;
+
         let view = self.core.current_view()?;
         let mut rows = Vec::new();
         for change in &request.changes {
@@ -187,6 +195,9 @@ impl Policy {
 
     /// Explains whether these containers may connect.
     pub async fn explain(&self, question: &Rule) -> Result<Explanation, ApiError> {
+        let labels = Selected::by_rule(question).into_iter().collect();
+        self.containers.request_labels(&self.core, labels).await?;
+
         let view = self.core.current_view()?;
         let hosts: BTreeSet<NodeId> = view
             .containers_of(&question.from)

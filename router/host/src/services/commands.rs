@@ -18,14 +18,21 @@ use crate::rows;
 impl Services {
     pub async fn create_service(&self, spec: ServiceSpec) -> Result<Service, ApiError> {
         self.publisher.admit_service(&spec).await?;
+        self.request_labels(&spec).await?;
         let reply = self.core.command(Command::CreateService(spec)).await?;
         self.finish_service(reply).await
     }
 
     pub async fn update_service(&self, spec: ServiceSpec) -> Result<Service, ApiError> {
         self.publisher.admit_service(&spec).await?;
+        self.request_labels(&spec).await?;
         let reply = self.core.command(Command::UpdateService(spec)).await?;
         self.finish_service(reply).await
+    }
+
+    async fn request_labels(&self, spec: &ServiceSpec) -> Result<(), ApiError> {
+        let selectors = [spec.selector.clone()].into();
+        self.containers.request_labels(&self.core, selectors).await
     }
 
     /// Checks changes in their order, and makes none. Returns the first that would be refused.

@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ALLOW_FROM_LABEL, CHECK_LABEL, Condition, Endpoint, LIMIT_LABELS, Lineage, MAX_LABEL_COUNT,
-    MAX_LABEL_PART, Object, POD_NAMESPACE_LABEL, POD_UID_LABEL, PROJECT_LABEL, REPORT_LABELS,
-    SCHEDULER_LABEL, SLOW_START_LABEL, WEIGHT_LABEL,
+    ALLOW_FROM_LABEL, CHECK_LABEL, Condition, Endpoint, LIMIT_LABELS, Lineage, MAX_LABEL_PART,
+    Object, POD_NAMESPACE_LABEL, POD_UID_LABEL, PROJECT_LABEL, REPORT_LABELS, SCHEDULER_LABEL,
+    SLOW_START_LABEL, WEIGHT_LABEL,
 };
 
 pub type Labels = BTreeMap<String, String>;
@@ -26,17 +26,6 @@ pub const MAX_LABEL_BYTES: usize = 32 << 10;
 const RECORD_VALUE: usize = 865;
 /// The same without the room for draining and one result of a check.
 const MAX_VALUE: usize = RECORD_VALUE - 100;
-/// Labels that nothing uses leave this much more room for the host's reports.
-const SPARE: usize = 80;
-/// Prefixes of labels that tools create for their own use.
-const TOOL_PREFIXES: [&str; 6] = [
-    "com.docker.",
-    "desktop.docker.",
-    "io.buildah.",
-    "io.podman.",
-    "org.opencontainers.",
-    "org.label-schema.",
-];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -136,8 +125,8 @@ impl Details {
     }
 
     /// Sets the labels of the container's record. The interpreted ones stay. While there is room,
-    /// it adds [`common_labels`], then those with the `selected` keys, and then some plain ones,
-    /// which `weft ps` shows on all hosts.
+    /// it adds [`common_labels`], and then those with the `selected` keys. Any other label may be a
+    /// secret, and stays on this host.
     pub fn apply_to(&self, endpoint: &mut Endpoint, selected: &BTreeSet<String>) {
         let mut labels = endpoint.labels.to_map();
         let reports = REPORT_LABELS.map(|key| labels.remove_entry(key));
@@ -170,9 +159,6 @@ impl Details {
         for (key, value) in common.chain(selected) {
             record.add_within(max, key, value);
         }
-        for (key, value) in self.plain_labels().into_iter().take(MAX_LABEL_COUNT) {
-            record.add_within(max.saturating_sub(SPARE), key, value);
-        }
 
         record.labels.extend(reports.into_iter().flatten());
         endpoint.labels = record.labels.into();
@@ -182,18 +168,6 @@ impl Details {
         self.labels
             .iter()
             .filter(|(key, _)| !key.starts_with(WEFT_PREFIX))
-    }
-
-    /// Returns the user's plain labels, the shortest first. Rules mostly use short ones, which are
-    /// then in force at once.
-    fn plain_labels(&self) -> Vec<(&String, &String)> {
-        let mut labels: Vec<_> = self
-            .user_labels()
-            .filter(|(key, value)| is_plain_label(key) && is_plain_label(value))
-            .filter(|(key, _)| !TOOL_PREFIXES.iter().any(|prefix| key.starts_with(prefix)))
-            .collect();
-        labels.sort_by_key(|(key, value)| key.len() + value.len());
-        labels
     }
 }
 
@@ -281,12 +255,21 @@ mod tests {
     }
 
     #[test]
-    fn a_record_gets_no_password_hash_and_no_port_from_an_image() {
-        let labels = record(crowded(), &["weft.publish"]).labels;
-        assert!(
-            !labels.contains_key("auth") && !labels.contains_key("weft.publish"),
-            "{labels:?}"
-        );
+    fn a_record_gets_no_unselected_label_and_no_port_from_an_image() {
+        let labels = record(crowded(), &["weft.publish", "a7"]).labels;
+        let expected = ["a7", ALLOW_FROM_LABEL, CHECK_LABEL, DETAILS_LABEL];
+        assert_eq!(Vec::from_iter(labels.keys()), expected);
+    }
+
+    #[test]
+    fn a_record_loses_a_label_that_nothing_selects_any_more() {
+        let mut endpoint = record(crowded(), &["version"]);
+        let details = Details {
+            labels: crowded(),
+            ..Details::default()
+        };
+        details.apply_to(&mut endpoint, &BTreeSet::new());
+        assert!(!endpoint.labels.contains_key("version"));
     }
 
     #[test]

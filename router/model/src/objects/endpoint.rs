@@ -24,9 +24,7 @@ use crate::{EndpointId, EndpointName, Label, NetworkName, NodeId, PodId};
 
 /// Most names of one endpoint.
 pub const MAX_NAMES: usize = 16;
-/// Most labels in an endpoint's record that nothing uses.
-pub const MAX_LABEL_COUNT: usize = 16;
-/// Most bytes in the key of such a label, and in its value.
+/// Most bytes in the key of a label that a user selects, and in its value.
 pub const MAX_LABEL_PART: usize = 63;
 
 /// Label with names that contain dots, such as `mail.example.com`, separated by commas. Every

@@ -1,13 +1,15 @@
 //! Labels take effect however many a container has, or cause a warning.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use weft_lab::{Container, Host, Lab};
+use serde_json::{Value, json};
+use weft_lab::{Container, Host, Lab, wait_for_answers};
 
 pub(crate) const HASH: &str =
     "traefik.http.middlewares.auth.basicauth.users=admin:$apr1$H6uskkkW$IgXLP6ewTrSuBkTrqE8wj/";
 
-/// Flags for 20 KiB of labels. The shortest ones leave no place for `version` in the record.
+/// Flags for 20 KiB of labels.
 pub(crate) fn many_labels() -> Vec<String> {
     let plain = (0..40).map(|n| format!("a{n}=1"));
     let long = (0..20).map(|n| format!("note.{n}={}", "\"é\\ ".repeat(200)));
@@ -123,7 +125,9 @@ fn replicas_share_a_port_beside_their_own_while_they_are_healthy() {
     );
     std::fs::write(lab.dir().join("b.sick"), "").unwrap();
     lab.wait("the failing one gets nothing", 30, || servers(8080) == "a");
-    assert!(h1.weft(&["ps"]).ok().contains("failing"));
+    lab.wait("it is shown as failing", 20, || {
+        h1.weft(&["ps"]).ok().contains("failing")
+    });
 }
 
 #[test]
@@ -148,25 +152,65 @@ fn a_port_at_a_floating_address_opens_only_on_its_holder() {
     });
 }
 
+/// Returns the labels that a host shows for a container, once it knows the container.
+fn labels_of(lab: &Lab, host: &Host, name: &str) -> Value {
+    let mut labels = Value::Null;
+    lab.wait("the host knows the container", 20, || {
+        let rows = host.weft(&["ps", "--json"]).json();
+        let mut rows = rows.as_array().unwrap().iter();
+        let row = rows.find(|row| row["names"][0] == name);
+        labels = row.map_or(Value::Null, |row| row["labels"].clone());
+        labels.is_object()
+    });
+    labels
+}
+
 #[test]
-fn other_hosts_get_at_most_sixteen_short_and_plain_labels_that_nothing_selects() {
+fn other_hosts_get_only_wefts_own_labels_and_selected_ones() {
     let lab = Lab::new("plain-labels");
     let [h1, h2] = lab.pair();
-    let many = Vec::from_iter((0..20).map(|n| format!("--label=key{n}=a-_./")));
-    let long = Vec::from_iter([63, 64].map(|n| format!("--label=key{n}={}", "x".repeat(n))));
-    let _many = h2.serve_with("many", &flags(&many, ""));
-    let _long = h2.serve_with("long", &flags(&long, "--label key=a:b"));
+    let given = "--label homepage.widget.password=hunter2 --label tier=db --label weft.weight=2";
+    let _db = h2.serve_with("db", &words(given));
+    let _web = h2.serve_with("web", &words("--label tier=web"));
+    assert_eq!(labels_of(&lab, &h1, "db"), json!({"weft.weight": "2"}));
+    let own = labels_of(&lab, &h2, "db");
+    assert_eq!(own["homepage.widget.password"], "hunter2");
 
-    for (name, count) in [("many", 16), ("long", 1)] {
-        lab.wait(&format!("h1 has {count} labels of {name}"), 20, || {
-            let rows = h1.weft(&["ps", "--json"]).json();
-            let rows = rows
-                .as_array()
-                .unwrap()
-                .iter()
-                .filter(|row| row["names"][0] == name);
-            let labels = rows.filter_map(|row| row["labels"].as_object()).flatten();
-            labels.filter(|(key, _)| key.starts_with("key")).count() == count
-        });
+    let create = "service create data --port 80 --select tier=db --json";
+    let row = h1.weft(&words(create)).json();
+    assert_eq!(row["backends"].as_array().unwrap().len(), 1, "{row}");
+    let expected = json!({"weft.weight": "2", "tier": "db"});
+    assert_eq!(labels_of(&lab, &h1, "db"), expected);
+    assert_eq!(labels_of(&lab, &h1, "web"), json!({}));
+}
+
+#[test]
+fn a_policy_that_selects_new_labels_ends_no_connection_that_it_allows() {
+    let lab = Lab::new("new-labels");
+    let [h1, h2] = lab.pair();
+    let db = h2.serve_with("db", &words("--label tier=db"));
+    let web = h2.serve_with("web", &words("--label tier=web"));
+    let job = h1.serve_with("job", &words("--label tier=job"));
+    lab.wait("the hosts are connected", 20, || job.pings("db"));
+    let to = format!("{}:80", db.ip());
+    let mut streams = [(&h2, &web), (&h1, &job)].map(|(host, client)| {
+        let name = format!("hold-{}", client.name());
+        client.spawn_tool(host, &name, &["hold", &to])
+    });
+    for stream in &mut streams {
+        stream.wait_for("ok 5 ", Duration::from_secs(20));
+    }
+
+    let policy = "allow tier=web tier=db:80\nallow tier=job tier=db:80\nenforce default\n";
+    h1.weft_with(&words("policy apply -"), policy.as_bytes())
+        .ok();
+    assert_eq!(labels_of(&lab, &h1, "db"), json!({"tier": "db"}));
+    let back = format!("curl -s -m 1 http://{}/", web.ip());
+    lab.wait("the policy is in force", 20, || {
+        !db.run(&words(&back)).is_ok()
+    });
+    for stream in &mut streams {
+        wait_for_answers(&lab, stream);
+        assert_eq!(stream.ended(), None, "{}", stream.stderr());
     }
 }
