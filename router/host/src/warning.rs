@@ -265,7 +265,7 @@ pub fn causes(
     let unready = view.services.iter().filter(|s| view.lacks_ready(s));
     all.extend(unready.map(|s| DaemonWarning::NoBackendReady {
         service: s.spec.name.clone(),
-        refuses: s.refuses_unready(),
+        refuses: view.rules_out_all(s),
     }));
     all.extend(view.blocked.iter().map(blocked));
     all.extend(view.waits.iter().cloned().map(DaemonWarning::Wait));
@@ -402,7 +402,7 @@ impl Display for DaemonWarning {
                 if *refuses {
                     "connections are refused"
                 } else {
-                    "all backends get connections"
+                    "failing backends get connections"
                 },
                 command!("weft service inspect {}", service)
             ),

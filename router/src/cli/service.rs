@@ -30,11 +30,17 @@ impl HealthArgs {
     }
 }
 
-/// Checks `--when-unready`. Without a health check, backends are always ready, so `refuse` would
-/// never apply.
+/// Checks `--when-unready`. Without a health check, backends are always ready, so only `use`
+/// would ever apply.
 fn when_unready(args: &HealthArgs, check: bool) -> anyhow::Result<Option<WhenUnready>> {
-    if args.when_unready == Some(WhenUnready::Refuse) && !check {
-        bail!("--when-unready refuse needs a health check: add --health");
+    if let Some(rule) = args.when_unready
+        && rule != WhenUnready::Use
+        && !check
+    {
+        bail!(
+            "--when-unready {} needs a health check: add --health",
+            rule.word()
+        );
     }
     Ok(args.when_unready)
 }

@@ -123,9 +123,9 @@ pub(crate) struct HealthArgs {
     /// Timeout of a check [default: 2s]
     #[arg(long, value_name = "TIME", value_parser = parse_millis)]
     pub(crate) health_timeout: Option<u32>,
-    /// If no backend passes the check: `use` failing backends, or `refuse` connections, such as for
-    /// a database leader [default: use]
-    #[arg(long, value_name = "use|refuse", value_parser = parse_when_unready)]
+    /// If no backend passes the check: `use` failing backends, `use-silent` only those that don't
+    /// answer it, or `refuse` connections [default: use-silent for HTTP and gRPC, otherwise use]
+    #[arg(long, value_name = "use|use-silent|refuse", value_parser = parse_when_unready)]
     pub(crate) when_unready: Option<WhenUnready>,
 }
 
@@ -267,8 +267,9 @@ fn parse_prefer(text: &str) -> Result<Prefer, String> {
 fn parse_when_unready(text: &str) -> Result<WhenUnready, String> {
     match &*text.to_lowercase() {
         "use" => Ok(WhenUnready::Use),
+        "use-silent" => Ok(WhenUnready::UseSilent),
         "refuse" => Ok(WhenUnready::Refuse),
-        _ => Err("must be use or refuse".to_owned()),
+        _ => Err("must be use, use-silent or refuse".to_owned()),
     }
 }
 

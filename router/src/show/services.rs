@@ -221,10 +221,14 @@ pub(crate) fn service(row: &ServiceRow) -> String {
     }
     if let Some(check) = &row.spec.health {
         text += &facts(&[("health check", health(check))]);
-        if row.spec.when_unready == Some(WhenUnready::Refuse) {
-            let text_when_unready = "connections are refused while no backend is ready";
-            text += &facts(&[("when unready", text_when_unready.to_owned())]);
-        }
+        let rule = match row.spec.when_unready.unwrap_or_default() {
+            WhenUnready::Refuse => "connections are refused while no backend is ready",
+            WhenUnready::UseSilent if row.spec.has_answered_check() => {
+                "only backends that don't answer the check get connections"
+            }
+            WhenUnready::Use | WhenUnready::UseSilent => "failing backends get connections",
+        };
+        text += &facts(&[("when unready", rule.to_owned())]);
     }
     text += &scheduling(row);
     if let Some(choice) = &row.spec.choice {

@@ -64,14 +64,25 @@ pub struct CheckResult {
     pub condition: Condition,
     /// Why the last failed check failed.
     pub why: Option<String>,
+    /// The backend is failing, and has answered no since it last passed.
+    pub has_declined: bool,
 }
 
 impl CheckResult {
+    /// A condition without a reason.
+    pub fn just(condition: Condition) -> Self {
+        Self {
+            condition,
+            why: None,
+            has_declined: false,
+        }
+    }
+
     /// The result of a failed check, with a shortened reason.
     pub fn failing(why: &str) -> Self {
         Self {
-            condition: Condition::Failing,
             why: Some(short_reason(why)),
+            ..Self::just(Condition::Failing)
         }
     }
 
@@ -79,7 +90,9 @@ impl CheckResult {
     /// have no room for them.
     pub fn is_reported_by(&self, reported: &Self) -> bool {
         let is_same = self.condition != Condition::Failing || self.why == reported.why;
-        self.condition == reported.condition && (is_same || reported.why.is_none())
+        self.condition == reported.condition
+            && self.has_declined == reported.has_declined
+            && (is_same || reported.why.is_none())
     }
 }
 
@@ -97,12 +110,8 @@ impl HealthState {
 
     /// A condition without further information.
     pub fn just(condition: Condition) -> Self {
-        let result = CheckResult {
-            condition,
-            why: None,
-        };
         Self {
-            result,
+            result: CheckResult::just(condition),
             since: None,
         }
     }
@@ -189,8 +198,8 @@ mod tests {
 
     fn failing(why: &str) -> CheckResult {
         CheckResult {
-            condition: Condition::Failing,
             why: Some(why.to_owned()),
+            ..CheckResult::just(Condition::Failing)
         }
     }
 
@@ -205,6 +214,17 @@ mod tests {
         let short = "*=draining@9;ipv4-only;api=ready@7;web=failing@8";
         assert_eq!(health.label(false).as_deref(), Some(short));
         assert_eq!(Health::default().label(true), None);
+    }
+
+    #[test]
+    fn an_answer_of_no_is_reported_also_without_reasons() {
+        let text = "api=failing@7:status 503;no;db=failing@8:no;web=failing@9";
+        let health = Health::read(text);
+        let declined = health.services.values().map(|one| one.result.has_declined);
+        assert_eq!(Vec::from_iter(declined), [true, false, false]);
+        assert_eq!(health.label(true).as_deref(), Some(text));
+        let short = "api=failing@7;no;db=failing@8;web=failing@9";
+        assert_eq!(health.label(false).as_deref(), Some(short));
     }
 
     #[test]
@@ -242,10 +262,7 @@ mod tests {
         health.set_results(BTreeMap::from([(web.clone(), failing("two"))]), 6);
         assert_eq!(health.services.len(), 1);
         assert_eq!(health.services[&web].since, Some(5));
-        let ready = CheckResult {
-            condition: Condition::Ready,
-            why: None,
-        };
+        let ready = CheckResult::just(Condition::Ready);
         health.set_results(BTreeMap::from([(web.clone(), ready)]), 7);
         assert_eq!(health.services[&web].since, Some(7));
     }

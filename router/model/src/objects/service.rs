@@ -83,8 +83,8 @@ pub struct ServiceSpec {
     /// connection. An update without it leaves it unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_protocol: Option<bool>,
-    /// Treatment of new connections while no backend is ready. An update without it leaves it
-    /// unchanged.
+    /// Treatment of new connections while no backend is ready. Without it, see
+    /// [`Self::when_unready_over`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub when_unready: Option<WhenUnready>,
     /// The only outside clients that may use its published ports. An update without it leaves it
@@ -102,6 +102,12 @@ impl ServiceSpec {
         let mut ports = self.ports.iter();
         let found = ports.find(|p| p.span().has(proto, port));
         found.map_or(port, |p| p.target + (port - p.port))
+    }
+
+    /// Whether its backends can answer its check with no.
+    pub fn has_answered_check(&self) -> bool {
+        let check = self.health.as_ref().map(|health| &health.check);
+        matches!(check, Some(Check::Http { .. } | Check::Grpc { .. }))
     }
 
     /// Returns its selector as the values of `--select`.
@@ -173,6 +179,11 @@ impl Service {
     /// Whether connections are refused while no backend passes the check.
     pub fn refuses_unready(&self) -> bool {
         self.spec.when_unready == Some(WhenUnready::Refuse)
+    }
+
+    /// Whether a backend that answers the check with no gets nothing, even if no other is ready.
+    pub fn obeys_answers(&self) -> bool {
+        self.spec.when_unready == Some(WhenUnready::UseSilent) && self.spec.has_answered_check()
     }
 
     /// Whether backends get a PROXY protocol header on this port of theirs.

@@ -105,7 +105,10 @@ fn not_listening(listeners: &Listeners, port: u16) -> HealthState {
     };
     let why = Some(format!("nothing listens on port {port}"));
     HealthState {
-        result: CheckResult { condition, why },
+        result: CheckResult {
+            why,
+            ..CheckResult::just(condition)
+        },
         since: None,
     }
 }
@@ -214,10 +217,22 @@ impl View {
         let is_own_port = service.stays_on_host() && service.is_routed();
         backends.retain(|e| is_eligible(e) && (!is_own_port || e.node == self.me));
         self.keep_reachable(&mut backends);
-        if service.refuses_unready() {
-            backends.retain(|e| self.is_healthy(service, e));
-        }
+        backends.retain(|e| !self.is_ruled_out(service, e));
         backends
+    }
+
+    /// Whether the service's check keeps a backend from connections even if no other is ready.
+    fn is_ruled_out(&self, service: &Service, endpoint: &Endpoint) -> bool {
+        if service.obeys_answers() {
+            let result = self.checked(service, endpoint).result;
+            return result.has_declined || result.condition == Condition::Starting;
+        }
+        service.refuses_unready() && !self.is_healthy(service, endpoint)
+    }
+
+    /// Whether the service's check leaves it no backend.
+    pub fn rules_out_all(&self, service: &Service) -> bool {
+        self.candidates(service, |_| true).is_empty()
     }
 
     /// Endpoints on silent hosts count only if no other host has any.

@@ -130,8 +130,9 @@ pub(super) fn service_fields(spec: &ServiceSpec) -> Fields {
         fields.extend(health.port.map(|port| ("health-port", port.to_string())));
         fields.push(("health-interval", time(health.interval_ms.into())));
         fields.push(("health-timeout", time(health.timeout_ms.into())));
-        if *when_unready == Some(WhenUnready::Refuse) {
-            fields.push(("when-unready", string("refuse")));
+        let rule = when_unready.unwrap_or_default();
+        if rule == WhenUnready::Refuse || spec.has_answered_check() {
+            fields.push(("when-unready", string(rule.word())));
         }
     }
 

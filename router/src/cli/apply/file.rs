@@ -194,7 +194,12 @@ fn service(object: &Entry) -> Result<ServiceSpec> {
     let matches = command.try_get_matches_from_mut(&words).ok();
     let matches = matches.context("a service needs the key port, and publish-from needs publish");
     let args = ServiceArgs::from_arg_matches(&at(object.line, matches)?)?;
-    let spec = at(object.line, service::created(&args))?.over(None);
+    let given = at(object.line, service::created(&args))?;
+    let spec = ServiceSpec {
+        // Its default depends on the existing service.
+        when_unready: given.when_unready,
+        ..given.over(None)
+    };
     at(object.line, spec.check())?;
     ensure!(
         spec.clone().at(Ipv4Addr::UNSPECIFIED).is_created(),

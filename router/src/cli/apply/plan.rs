@@ -8,7 +8,7 @@ use anyhow::Result;
 use weft_host::services::objects::Objects;
 use weft_model::objects::{
     MAX_ADDRESSES, MulticastSpec, NameSpec, NetworkSpec, NetworkView, PolicyMode, Service,
-    ServiceSpec, default_network,
+    ServiceSpec, WhenUnready, default_network,
 };
 use weft_model::{NetworkName, command};
 
@@ -164,6 +164,7 @@ impl Plan {
 
         let mut steps = Vec::new();
         for (_, new) in wanted {
+            let new = &with_when_unready(new, now.service(&new.name));
             match now.service(&new.name) {
                 Some(old) => steps.extend(service_update(&self.release_ports(old, resulting), new)),
                 None => steps.push(Step::CreateService(new.clone())),
@@ -277,6 +278,15 @@ fn network_update(spec: &NetworkSpec, present: &NetworkView) -> Result<Option<St
     let multicast = spec.multicast.unwrap_or(true);
     Ok((multicast != present.multicast)
         .then_some(Step::SetMulticast(MulticastSpec { network, multicast })))
+}
+
+/// A file without `when-unready` ends `refuse`. Both other values have been the default, so they stay.
+fn with_when_unready(new: &ServiceSpec, old: Option<&ServiceSpec>) -> ServiceSpec {
+    let old = old.filter(|old| old.when_unready != Some(WhenUnready::Refuse));
+    ServiceSpec {
+        when_unready: Some(new.when_unready_over(old)),
+        ..new.clone()
+    }
 }
 
 fn service_update(old: &ServiceSpec, new: &ServiceSpec) -> Option<Step> {

@@ -160,6 +160,7 @@ fn describe(host: &mut Host) {
     let ready = CheckResult {
         condition: Condition::Ready,
         why: None,
+        has_declined: false,
     };
     let failing = CheckResult::failing("port 8080: connection refused");
     let found = BTreeMap::from([(label("shop"), failing), (label("shop-1"), ready)]);

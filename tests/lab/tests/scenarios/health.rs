@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use serde_json::Value;
 use weft_lab::{Container, Host, Lab};
 
+use crate::labels::{warns, words};
+
 /// A web server whose `/ready` answers 503 while the file exists.
 struct Web {
     container: Container,
@@ -82,7 +84,7 @@ fn failing_backends_get_no_connections() {
     let (a, b) = (Web::start(&h1, "a", false), Web::start(&h2, "b", true));
     let client = h1.serve("client", &[]);
     let check = ["--health", "http:/ready", "--health-interval", "200ms"];
-    let create = ["service", "create", "web", "--port", "80", "--json"];
+    let create = words("service create web --port 80 --when-unready use --json");
     let row = h1.weft(&[&create[..], &check[..]].concat()).json();
     let vip = row["vip"].as_str().unwrap();
     lab.wait("one ready, the other failing, on both hosts", 20, || {
@@ -119,6 +121,74 @@ fn failing_backends_get_no_connections() {
         state(&h2, "a") == "ready" && state(&h2, "b") == "ready"
     });
     drop((a.container, b.container));
+}
+
+#[test]
+fn by_default_a_backend_that_answers_no_gets_nothing() {
+    let lab = Lab::new("answers-no");
+    let [h1, h2] = lab.pair();
+    let (a, _b) = (Web::start(&h1, "a", true), Web::start(&h2, "b", true));
+    let client = h1.serve("client", &[]);
+    let create = "service create web --port 80 --health http:/ready --health-interval 200ms --json";
+    let row = h1.weft(&words(create)).json();
+    let vip = row["vip"].as_str().unwrap();
+    let url = format!("http://{vip}/");
+    // curl's code for "Failed to connect".
+    let is_refused = || client.run(&["curl", "-sS", "--max-time", "2", &url]).code == 7;
+
+    assert!(is_refused(), "before the first result");
+    lab.wait("both answer no", 20, || {
+        state(&h1, "a") == "failing" && state(&h1, "b") == "failing"
+    });
+    assert!((0..10).all(|_| is_refused()));
+    warns(&lab, &h1, "so connections are refused");
+    let why = h1.weft(&words("why client web --json")).stdout;
+    assert!(why.contains("no-backend-ready"), "{why}");
+
+    a.heal();
+    lab.wait("the leader gets connections", 10, || !is_refused());
+    only_these_answer(&lab, &client, vip, &["a"]);
+    a.sicken();
+    lab.wait("connections are refused again", 10, is_refused);
+
+    // A check that times out says nothing against a backend.
+    let drop_checks = "add table inet t; add chain inet t i { type filter hook input priority 0; }; \
+        add rule inet t i tcp dport 81 drop";
+    a.container.run(&["nft", drop_checks]).ok();
+    h1.weft(&words("service update web --health-port 81")).ok();
+    warns(&lab, &h1, "so failing backends get connections");
+    lab.wait("the check times out", 10, || {
+        let text = h1.weft(&words("service inspect web")).ok();
+        text.contains("no answer within") && !text.contains("503") && !is_refused()
+    });
+    only_these_answer(&lab, &client, vip, &["a", "b"]);
+}
+
+#[test]
+fn a_file_keeps_an_existing_service_s_rule_for_unready_backends() {
+    let lab = Lab::new("unready-file");
+    let h1 = lab.host("h1", &lab.subnet("a"));
+    h1.up(&[]);
+    let create = "service create old --port 80 --health http:/ --when-unready use";
+    h1.weft(&words(create)).ok();
+    let apply = |file: &str| h1.weft_with(&words("apply -"), file.as_bytes()).ok();
+    let rules = || {
+        ["old", "new"].map(|name| {
+            let row = h1.weft(&["service", "inspect", name, "--json"]).json();
+            row["when_unready"].as_str().unwrap_or("use").to_owned()
+        })
+    };
+
+    let table = |name| format!("[services.{name}]\nport = [80]\nhealth = \"http:/\"\n");
+    apply(&["old", "new"].map(table).concat());
+    assert_eq!(rules(), ["use", "use-silent"]);
+
+    let exported = h1.weft(&["export"]).ok();
+    for name in ["old", "new"] {
+        h1.weft(&["service", "rm", name]).ok();
+    }
+    apply(&exported);
+    assert_eq!(rules(), ["use", "use-silent"]);
 }
 
 #[test]

@@ -50,6 +50,7 @@ fn judge(cluster: &mut Cluster, host: usize, id: EndpointId, condition: Conditio
     let result = CheckResult {
         condition,
         why: None,
+        has_declined: false,
     };
     let found = BTreeMap::from([(web(), result)]);
     ask(cluster, host, Command::SetHealth { id, found }).expect("it is written");

@@ -69,3 +69,18 @@ pub(super) enum Failure {
     #[error("{status}: {output}")]
     EngineOutput { status: String, output: String },
 }
+
+impl Failure {
+    /// Whether the backend itself has answered the check with no.
+    pub(super) fn is_answer(&self) -> bool {
+        matches!(
+            self,
+            Self::HttpStatus(_)
+                | Self::NotServing
+                | Self::UnknownServingStatus
+                | Self::GrpcUnimplemented
+                | Self::GrpcUnknownService(_)
+                | Self::GrpcStatus(_)
+        )
+    }
+}

@@ -57,6 +57,8 @@ struct Watched {
     failures: u32,
     /// Reason for the last failure. A new reason is reported only when it occurs twice in a row.
     last_why: Option<String>,
+    /// The backend has answered no since it last passed. A later timeout does not take that back.
+    has_declined: bool,
     due: Instant,
     /// Number of the check that is in progress.
     running: Option<u64>,
@@ -236,6 +238,7 @@ impl Watched {
                 wants_header,
                 health,
                 failures: 0,
+                has_declined: false,
                 due: now,
                 running: None,
                 ..before
@@ -243,16 +246,14 @@ impl Watched {
         }
 
         let reported = endpoint.health().services.get(&service.spec.name).cloned();
-        let starting = CheckResult {
-            condition: Condition::Starting,
-            why: None,
-        };
+        let result = reported.map_or(CheckResult::just(Condition::Starting), |one| one.result);
         Some(Self {
             ip,
             port,
             wants_header,
             health,
-            result: reported.map_or(starting, |reported| reported.result),
+            has_declined: result.has_declined,
+            result,
             failures: 0,
             last_why: None,
             due: now,
@@ -266,11 +267,13 @@ impl Watched {
         match answer {
             Ok(()) => {
                 self.failures = 0;
+                self.has_declined = false;
                 self.result.condition = Condition::Ready;
                 self.due = now + interval;
             }
             Err(why) => {
                 self.failures = self.failures.saturating_add(1);
+                self.has_declined |= why.is_answer();
                 self.due = now + RECHECK.delay(self.failures - 1).min(interval);
 
                 let tolerated = match self.result.condition {
@@ -285,6 +288,7 @@ impl Watched {
                 }
             }
         }
+        self.result.has_declined = self.has_declined && self.result.condition == Condition::Failing;
     }
 }
 
@@ -365,6 +369,33 @@ mod tests {
         schedule.record(now, due, Ok(()));
         assert_eq!(schedule.deadline(), Some(now + Duration::from_secs(5)));
         assert_eq!(reported(&schedule, &view), [Condition::Ready]);
+    }
+
+    #[test]
+    fn an_answer_of_no_counts_until_the_backend_passes() {
+        let view = view(Some("web=ready@1"));
+        let mut schedule = Schedule::default();
+        schedule.update(Instant::now(), &view);
+        let mut has_declined = |answer| {
+            let now = schedule.deadline().unwrap();
+            let due = schedule.due_checks(now).remove(0);
+            schedule.record(now, &due, answer);
+            schedule.found(ID)[&web()].has_declined
+        };
+        let no = || Err(Failure::NotServing);
+        let timeout = || Err(Failure::Timeout { millis: 1 });
+
+        let answers = [
+            no(),
+            timeout(),
+            timeout(),
+            Ok(()),
+            timeout(),
+            timeout(),
+            no(),
+        ];
+        let expected = [false, true, true, false, false, false, true];
+        assert_eq!(answers.map(&mut has_declined), expected);
     }
 
     #[test]

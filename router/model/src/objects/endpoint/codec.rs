@@ -64,6 +64,8 @@ pub(in crate::objects) const REPORT_LABELS: [&str; 2] = [HEALTH_LABEL, GROUPS_LA
 const WILDCARD: &str = "*";
 /// Entry in the health label of a container whose servers listen on IPv4 only.
 const IPV4_ONLY: &str = "ipv4-only";
+/// Entry of the health label after the result of a check that the backend has answered with no.
+const DECLINED: &str = "no";
 /// Entries in the health label for [`Listeners`].
 const NOT_LISTENING_YET: &str = "starting";
 const CLOSED_PORTS: &str = "closed=";
@@ -338,14 +340,16 @@ impl Health {
     /// Parses the label. Unreadable entries are ignored.
     pub(in crate::objects) fn read(text: &str) -> Self {
         let mut health = Self::default();
-        for entry in text.split(';') {
+        let mut entries = text.split(';').peekable();
+        while let Some(entry) = entries.next() {
             health.ipv4_only |= entry == IPV4_ONLY;
             if let Some(listeners) = read_listeners(entry) {
                 health.listeners = listeners;
             }
-            let Some((subject, state)) = read_health_entry(entry) else {
+            let Some((subject, mut state)) = read_health_entry(entry) else {
                 continue;
             };
+            state.result.has_declined = entries.peek() == Some(&DECLINED);
 
             if subject == WILDCARD && state.result.condition == Condition::Draining {
                 let since = Some(state.since.unwrap_or_default());
@@ -389,6 +393,9 @@ impl Health {
                 entry.push_str(&short_reason(why));
             }
             entries.push(entry);
+            if result.has_declined {
+                entries.push(DECLINED.to_owned());
+            }
         }
         non_empty(entries.join(";"))
     }
@@ -417,7 +424,10 @@ fn read_health_entry(entry: &str) -> Option<(&str, HealthState)> {
 
     let condition = Condition::ALL.into_iter().find(|c| c.word() == word)?;
     let state = HealthState {
-        result: CheckResult { condition, why },
+        result: CheckResult {
+            why,
+            ..CheckResult::just(condition)
+        },
         since: since.parse().ok(),
     };
     Some((subject, state))

@@ -55,6 +55,21 @@ pub enum WhenUnready {
     Use,
     /// They are refused. A read replica, for example, must not get connections for the primary.
     Refuse,
+    /// They go to the backends whose check has failed without an answer, as under overload. A backend
+    /// that has answered no, or has no result yet, gets none.
+    #[serde(rename = "use-silent")]
+    UseSilent,
+}
+
+impl WhenUnready {
+    /// Value of `--when-unready`.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Use => "use",
+            Self::Refuse => "refuse",
+            Self::UseSilent => "use-silent",
+        }
+    }
 }
 
 /// A check with its interval and timeout.

@@ -1,5 +1,6 @@
 //! Validation of services, alone and beside the existing ones.
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -172,15 +173,28 @@ impl ServiceSpec {
         spans
     }
 
+    /// Returns the `when_unready` after this update of `old`. Unless the user states one, a service
+    /// keeps the rule that its check has had. The first check of a user's service gets the default.
+    pub fn when_unready_over(&self, old: Option<&ServiceSpec>) -> WhenUnready {
+        let with_rule = old.filter(|old| old.health.is_some() || old.when_unready.is_some());
+        let kept = with_rule.map(|old| old.when_unready.unwrap_or_default());
+        let is_created = self.clone().at(Ipv4Addr::UNSPECIFIED).is_created();
+        let usual = match is_created && self.has_answered_check() {
+            true => WhenUnready::UseSilent,
+            false => WhenUnready::Use,
+        };
+        self.when_unready.or(kept).unwrap_or(usual)
+    }
+
     /// Result of applying this update to `old`: optional fields that it doesn't contain stay as
     /// they are, and empty ones are removed.
     pub fn over(self, old: Option<&ServiceSpec>) -> Self {
+        let when_unready = Some(self.when_unready_over(old));
         let description = self.description.or_else(|| old?.description.clone());
         let health = self.health.or_else(|| old?.health.clone());
         let choice = self.choice.or_else(|| old?.choice.clone());
         let scheduling = self.scheduling.or_else(|| old?.scheduling);
         let proxy_protocol = self.proxy_protocol.or_else(|| old?.proxy_protocol);
-        let when_unready = self.when_unready.or_else(|| old?.when_unready);
         let publish_from = self.publish_from.or_else(|| old?.publish_from.clone());
         let publish_from = publish_from.map(|sources| IpNet::aggregate(&sources));
 
@@ -280,6 +294,37 @@ mod tests {
         ServiceSpec {
             description: Some(text.to_owned()),
             ..spec("web", &[ServicePort::new(Tcp, 80)])
+        }
+    }
+
+    #[test]
+    fn only_a_users_first_http_or_grpc_check_obeys_answers_by_default() {
+        use WhenUnready::{Refuse, Use, UseSilent};
+        let checked = |check: &str, when_unready| ServiceSpec {
+            health: Some(HealthCheck::new(check.parse().unwrap())),
+            when_unready,
+            ..described("")
+        };
+        let http = checked("http:/", None);
+        let declared = ServiceSpec {
+            selector: super::super::declared_selector(&http.name),
+            ..http.clone()
+        };
+
+        for (new, old, expected) in [
+            (&http, None, UseSilent),
+            (&checked("https:/", None), None, UseSilent),
+            (&checked("grpc", None), None, UseSilent),
+            (&http, Some(described("")), UseSilent),
+            (&checked("tcp", None), None, Use),
+            (&checked("engine", None), None, Use),
+            (&declared, None, Use),
+            (&checked("http:/", Some(Use)), None, Use),
+            (&checked("http:/", Some(Refuse)), None, Refuse),
+            (&http, Some(http.clone()), Use),
+            (&http, Some(checked("http:/", Some(UseSilent))), UseSilent),
+        ] {
+            assert_eq!(new.when_unready_over(old.as_ref()), expected, "{new:?}");
         }
     }
 

@@ -70,6 +70,9 @@ pub struct ServiceExtras {
     /// all.
     publish_from: Vec<(IpAddr, u8)>,
     scheduling: StoredScheduling,
+    /// [`WhenUnready::UseSilent`], unless `refuses_unready` is set. Hosts with 0.7.0 use all failing
+    /// backends instead.
+    uses_silent: bool,
     /// Encoded fields of later versions, which an edit by this version keeps.
     rest: Vec<u8>,
 }
@@ -176,6 +179,7 @@ impl ServiceExtras {
                 refuses_unready: false,
                 publish_from: Vec::new(),
                 scheduling: StoredScheduling::default(),
+                uses_silent: false,
                 rest: Vec::new(),
             },
         };
@@ -198,6 +202,7 @@ impl ServiceExtras {
             scheduling: before
                 .scheduling
                 .updated(service.spec.scheduling.unwrap_or_default()),
+            uses_silent: service.spec.when_unready == Some(WhenUnready::UseSilent),
             ..before.clone()
         };
         (next != before).then_some(next)
@@ -209,7 +214,8 @@ impl ServiceExtras {
         spec.health = self.health.as_ref().map(read_check);
         spec.scheduling = Some(self.scheduling.read()).filter(|settings| !settings.is_empty());
         spec.proxy_protocol = self.proxy.then_some(true);
-        spec.when_unready = self.refuses_unready.then_some(WhenUnready::Refuse);
+        let refuse = self.refuses_unready.then_some(WhenUnready::Refuse);
+        spec.when_unready = refuse.or(self.uses_silent.then_some(WhenUnready::UseSilent));
 
         let description = self.description.replace(char::is_control, "");
         if !description.is_empty() {
@@ -230,8 +236,8 @@ impl ServiceExtras {
     /// Writes a field if it or a later one differs from its default. A new field comes last, and
     /// extends the condition of each field before it.
     pub fn encode(&self) -> Vec<u8> {
-        let has_scheduling =
-            self.scheduling != StoredScheduling::default() || !self.rest.is_empty();
+        let has_silent = self.uses_silent || !self.rest.is_empty();
+        let has_scheduling = self.scheduling != StoredScheduling::default() || has_silent;
         let has_sources = !self.publish_from.is_empty() || has_scheduling;
         let has_unready = self.refuses_unready || has_sources;
         let has_proxy = self.proxy || has_unready;
@@ -261,6 +267,9 @@ impl ServiceExtras {
         if has_scheduling {
             bytes.extend(wire::encode(&self.scheduling));
         }
+        if has_silent {
+            bytes.extend(wire::encode(&self.uses_silent));
+        }
         bytes.extend_from_slice(&self.rest);
         bytes
     }
@@ -276,6 +285,7 @@ impl ServiceExtras {
         let (refuses_unready, rest) = next_field(rest)?;
         let (publish_from, rest) = next_field(rest)?;
         let (scheduling, rest) = next_field(rest)?;
+        let (uses_silent, rest) = next_field(rest)?;
 
         Some(Self {
             name,
@@ -288,6 +298,7 @@ impl ServiceExtras {
             refuses_unready,
             publish_from,
             scheduling,
+            uses_silent,
             rest: rest.to_vec(),
         })
     }
@@ -534,6 +545,18 @@ mod tests {
     }
 
     #[test]
+    fn the_encoding_of_use_silent_is_stable() {
+        let mut service = web(None);
+        service.spec.when_unready = Some(WhenUnready::UseSilent);
+        let extras = ServiceExtras::next(None, BORN, &service).unwrap();
+        let golden = include_str!("../../../../../tests/vectors/unreleased.txt");
+        let hex = data_encoding::HEXLOWER.encode(&extras.encode());
+        assert!(golden.contains(&format!(" 01{hex}\n")), "{hex}");
+        let read = ServiceExtras::decode(extras.name.clone(), &extras.encode());
+        assert_eq!(Service::read(&service.record(), read.as_ref()), service);
+    }
+
+    #[test]
     fn an_edit_keeps_fields_of_a_later_version() {
         let extras = ServiceExtras::next(None, BORN, &web(Some("the shop"))).unwrap();
         let mut longer = extras.encode();
@@ -543,6 +566,7 @@ mod tests {
         longer.extend(wire::encode(&[false; 2]));
         longer.extend(wire::encode(&Vec::<(IpAddr, u8)>::new()));
         longer.extend(wire::encode(&(Some("a later scheduler"), None::<u32>)));
+        longer.extend(wire::encode(&false));
         longer.extend_from_slice(b"later");
         let present = ServiceExtras::decode(extras.name.clone(), &longer).unwrap();
         assert_eq!(present.encode(), longer);

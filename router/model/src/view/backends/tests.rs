@@ -81,6 +81,26 @@ fn if_no_backend_is_ready_all_are_used() {
 }
 
 #[test]
+fn a_backend_that_answers_no_gets_nothing_but_a_silent_one_may() {
+    let mut checked = service(Some("http:/primary".parse().unwrap()));
+    let (no, silent, ready) = ("web=failing@1;no", "web=failing@1", "web=ready@1");
+    assert_eq!(used(&view([no, no]), &checked), [1, 2]);
+
+    checked.spec.when_unready = Some(WhenUnready::UseSilent);
+    let cases: [(_, &[u8]); 6] = [
+        ([no, no], &[]),
+        ([no, ""], &[]),
+        ([no, silent], &[2]),
+        ([silent, silent], &[1, 2]),
+        ([no, ready], &[2]),
+        ([silent, ready], &[2]),
+    ];
+    for (reports, expected) in cases {
+        assert_eq!(used(&view(reports), &checked), expected, "{reports:?}");
+    }
+}
+
+#[test]
 fn a_draining_backend_is_used_only_while_no_other_is_healthy() {
     let checked = service(Some(Check::Tcp));
     let leader = view(["*=draining@1;web=ready@1", "web=failing@1"]);

@@ -76,7 +76,10 @@ fn any_health() -> impl Strategy<Value = Health> {
         any::<u64>(),
     )
         .prop_map(|(condition, why, since)| HealthState {
-            result: CheckResult { condition, why },
+            result: CheckResult {
+                why,
+                ..CheckResult::just(condition)
+            },
             since: Some(since),
         });
     let listeners = prop_oneof![
