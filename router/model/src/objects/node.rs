@@ -14,6 +14,8 @@ use crate::{Generation, Label, NodeId, NodeName, wire};
 
 /// Most TCP addresses of one node.
 const MAX_LISTENING: usize = 8;
+/// Most IPv4 and IPv6 addresses of a host that fit its record.
+const MAX_HOST_ADDRS: (usize, usize) = (64, 12);
 
 /// A node's own record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +43,14 @@ type Stored = (
 );
 
 impl NodeInfo {
+    /// Returns the first addresses of each IP version, as many as fit the record.
+    pub fn fitting_host_addrs(all: &[IpAddr]) -> Vec<IpAddr> {
+        let (max_v4, max_v6) = MAX_HOST_ADDRS;
+        let v4 = all.iter().filter(|ip| ip.is_ipv4()).take(max_v4);
+        let v6 = all.iter().filter(|ip| ip.is_ipv6()).take(max_v6);
+        v4.chain(v6).copied().collect()
+    }
+
     pub(super) fn stored(&self) -> impl Serialize {
         let Self {
             name,

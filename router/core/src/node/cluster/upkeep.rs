@@ -242,13 +242,13 @@ impl Cluster {
 
         let info = NodeInfo {
             name: self.config.name.clone(),
-            host_addrs: self.config.host_addrs.iter().copied().take(8).collect(),
+            host_addrs: NodeInfo::fitting_host_addrs(&self.config.host_addrs),
             underlay: self.peers.own_addresses(&self.config.underlay, Rights(0)),
             tcp_port: self.config.tcp_port,
             caps: self.config.level.to_bits(),
             started: self.peers.levels().started(),
         };
-        // The record always fits: eight addresses of each kind, four that peers see, and one name.
+        // The record always fits, because all of its lists have limits.
         let _ = self.put(now, &Object::NodeInfo(info), Vec::new(), out);
         let key = Object::NoiseKey(self.replica.me.noise_public());
         let _ = self.put(now, &key, Vec::new(), out);

@@ -10,11 +10,13 @@ use crate::roster::{Rights, Roster};
 use crate::store::Batch;
 use weft_model::objects::NodeInfo;
 use weft_model::path::Path;
-use weft_model::underlay::UnderlayAddr;
+use weft_model::underlay::{UnderlayAddr, of_each_scope};
 use weft_model::{NodeId, Now};
 
 /// Most addresses remembered per peer that its record does not contain.
 const MAX_REMEMBERED: usize = 2;
+/// Most own addresses at which peers try to reach this node.
+const MAX_OWN: usize = 8;
 
 impl Peers {
     /// Addresses at which peers may reach this node: its own ones, then those that peers with these
@@ -24,7 +26,7 @@ impl Peers {
         underlay: &[SocketAddr],
         rights: Rights,
     ) -> Vec<SocketAddr> {
-        let mut addresses: Vec<SocketAddr> = underlay.iter().copied().take(8).collect();
+        let mut addresses = of_each_scope(underlay, MAX_OWN);
         for addr in self.reflexive.kept(rights) {
             if !addresses.contains(&addr) {
                 addresses.push(addr);

@@ -1,6 +1,6 @@
 //! Addresses by which other hosts reach this one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
@@ -20,12 +20,15 @@ const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 impl Host {
     /// Returns the host's addresses that other hosts can reach, IPv4 first. Excluded are loopback,
     /// link-local and temporary addresses, and those on interfaces of weft, container bridges,
-    /// tunnels and other overlays.
+    /// tunnels and other overlays. In each IP version, the main addresses of the interfaces come
+    /// first, so that they survive if a list is shortened.
     pub fn addresses(&self) -> Result<Vec<IpAddr>> {
         let found = self.usable_addresses()?.into_iter();
-        let outward = found.filter(|found| found.is_outward);
-        let mut ips: Vec<IpAddr> = outward.map(|found| found.ip).collect();
-        ips.sort();
+        let outward: Vec<Usable> = found.filter(|found| found.is_outward).collect();
+        let main = main_addresses(&outward);
+
+        let mut ips: Vec<IpAddr> = outward.iter().map(|found| found.ip).collect();
+        ips.sort_by_key(|ip| (ip.is_ipv6(), !main.contains(ip), *ip));
         ips.dedup();
         Ok(ips)
     }
@@ -69,6 +72,18 @@ struct Usable {
     index: u32,
     /// Whether the device certainly connects to other hosts.
     is_outward: bool,
+}
+
+/// Returns the oldest address of each interface and IP version. The kernel lists the oldest IPv4
+/// address first, and the oldest IPv6 address last.
+fn main_addresses(all: &[Usable]) -> BTreeSet<IpAddr> {
+    let v4 = all.iter().rev().filter(|found| found.ip.is_ipv4());
+    let v6 = all.iter().filter(|found| found.ip.is_ipv6());
+    let keyed = v4
+        .chain(v6)
+        .map(|found| ((found.index, found.ip.is_ipv4()), found.ip));
+    let last_of_each: BTreeMap<_, _> = keyed.collect();
+    last_of_each.into_values().collect()
 }
 
 fn usable_addresses(rtnl: &Rtnl) -> io::Result<Vec<Usable>> {
