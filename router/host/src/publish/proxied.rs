@@ -13,8 +13,8 @@
 //! backend refuses connections.
 //!
 //! The same listener serves IPv6 clients of published ports if the container's server listens on
-//! IPv4 only. The daemon then connects to the server over IPv4, from the host's address, and sends
-//! no header.
+//! IPv4 only. The daemon then connects to the server over IPv4, from an address that stands for
+//! the client ([`weft_kernel::pseudo_clients`]), and sends no header.
 
 mod header;
 mod ipv4_only;

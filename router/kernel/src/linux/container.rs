@@ -6,6 +6,7 @@ pub(crate) mod engine_veth;
 pub(crate) mod group_socket;
 pub(crate) mod half_open;
 pub(crate) mod limits;
+pub mod pseudo_clients;
 pub(crate) mod routes;
 pub(crate) mod stale_tcp;
 pub(crate) mod veth;

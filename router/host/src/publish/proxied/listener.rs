@@ -6,12 +6,13 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nix::sys::socket::{setsockopt, sockopt};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
-use weft_kernel::NetnsWorker;
+use weft_kernel::{NetnsWorker, pseudo_clients};
 
 use super::{Frontend, ListenerPorts, header};
 use crate::publish::relays::{PortLimit, Relays, carry, reset};
@@ -71,6 +72,21 @@ impl ContainerAccess {
         }
     }
 
+    /// Connects to a server without IPv6, from the address that stands for this client.
+    async fn ipv4_server(&self, port: u16, client: IpAddr) -> io::Result<TcpStream> {
+        let IpAddr::V6(client) = client else {
+            return Err(io::ErrorKind::AddrNotAvailable.into());
+        };
+        let from = SocketAddr::from((pseudo_clients::address_of(client), 0));
+        let socket = self.run_in_netns(move || socket(from)).await?;
+        // The port is then selected with the destination, so closed connections don't use them up.
+        setsockopt(&socket, sockopt::IpBindAddressNoPort, &true)?;
+        socket.bind(&from.into())?;
+
+        let socket = TcpSocket::from_std_stream(StdTcpStream::from(socket));
+        socket.connect((self.ip, port).into()).await
+    }
+
     async fn connect(&self, to: SocketAddr, header: &[u8]) -> io::Result<TcpStream> {
         let socket = self.run_in_netns(move || socket(to)).await?;
         let socket = TcpSocket::from_std_stream(StdTcpStream::from(socket));
@@ -113,8 +129,13 @@ impl ProxyListener {
         netns_number: u64,
         frontend: Frontend,
     ) -> io::Result<(Self, Sockets)> {
+        let ip = frontend.ip;
+        let needs_route = !frontend.ipv4_only.is_empty();
         let (v4, v6) = access
-            .run_in_netns(|| {
+            .run_in_netns(move || {
+                if needs_route {
+                    pseudo_clients::add_route(ip)?;
+                }
                 let v4 = listen(Ipv4Addr::LOCALHOST.into())?;
                 Ok((v4, listen(Ipv6Addr::LOCALHOST.into()).ok()))
             })
@@ -217,9 +238,7 @@ async fn relay(client: TcpStream, access: &ContainerAccess, frontend: &Frontend)
                     .server(port, &header::of_client(client_addr, to))
                     .await
             }
-            // From the host's own namespace, because a server may trust connections from its own
-            // address.
-            None => TcpStream::connect((frontend.ip, port)).await,
+            None => access.ipv4_server(port, client_addr.ip()).await,
         }
     };
 

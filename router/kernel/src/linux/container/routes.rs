@@ -14,6 +14,7 @@ use weft_model::objects::NetworkView;
 use crate::defect::Defect;
 use crate::diff::Op;
 use crate::error::{Doing, Result};
+use crate::linux::container::pseudo_clients;
 use crate::linux::namespace::apply::Namespace;
 use crate::linux::namespace::prefer_ipv4::deprecate;
 use crate::linux::netlink::rtnl::{Address, Link};
@@ -85,8 +86,10 @@ pub(crate) fn apply_routes(
     let plan = plan(ns, addresses, networks, by, udp_ports)?;
     // If the engine's interface was broken, weft has restored the routes in the main table as
     // well. They must stay.
-    ns.apply_allowed(&plan, |op| {
-        by == RoutedBy::Weft || !matches!(op, Op::DelRoute(key) if key.table == MAIN_TABLE)
+    ns.apply_allowed(&plan, |op| match op {
+        Op::DelRoute(key) if key.to == pseudo_clients::RANGE.into() => false,
+        Op::DelRoute(key) if key.table == MAIN_TABLE => by == RoutedBy::Weft,
+        _ => true,
     })
 }
 
