@@ -64,6 +64,7 @@ pub use linux::container::engine_resolver::{ENGINE_RESOLVER, ResolverAccess};
 pub use linux::container::engine_veth::complete_engine_veth;
 pub use linux::container::group_socket::GroupSocket;
 pub use linux::container::limits::LimitReport;
+pub use linux::container::pseudo_clients;
 pub use linux::container::routes::{
     apply_container_routes, container_defects, has_other_default_route, other_routes,
 };
@@ -102,6 +103,7 @@ pub use linux::tables::nft;
 pub use linux::tables::policy_sets::UnmatchedFlow;
 pub use linux::tables::rules::Rules;
 pub use linux::tables::services::ServiceTable;
+pub use linux::tables::snapshot::CountingTable;
 pub use linux::watch::{KernelEvent, Watch, watch};
 pub use plan::container_routes::RoutedBy;
 pub use plan::{HostPlan, NetnsPlan, plan_host, plan_netns, veth_name};

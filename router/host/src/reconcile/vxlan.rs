@@ -9,8 +9,8 @@ use tracing::{info, warn};
 use weft_carrier::{CarrierEvent, VxlanProbes};
 use weft_core::carriers::{DeviceDown, Devices};
 use weft_kernel::{
-    CarrierTraffic, EspPlan, EspPort, Host, InstalledEspKeys, KernelError, KernelWarning,
-    WeftNetns, nft, plan_esp,
+    CarrierTraffic, CountingTable, EspPlan, EspPort, Host, InstalledEspKeys, KernelError,
+    KernelWarning, WeftNetns, nft, plan_esp,
 };
 use weft_model::carrier::{EspState, VxlanView};
 use weft_model::layout::{VXLAN_CARRIER, VXLAN_CARRIER6, VXLAN_CARRIERS};
@@ -106,7 +106,8 @@ pub(crate) struct VxlanDevices {
     absent: BTreeSet<&'static str>,
     /// Present counters.
     counts: Option<Counts>,
-    is_counted: bool,
+    /// `None` if the kernel does not count.
+    counting: Option<CountingTable>,
     /// The kernel doesn't support tables that belong to a process, and this was logged.
     lacks_extra_filter: bool,
     problem: Option<String>,
@@ -127,7 +128,7 @@ impl VxlanDevices {
             up: BTreeMap::new(),
             absent: BTreeSet::new(),
             counts: None,
-            is_counted: false,
+            counting: None,
             lacks_extra_filter: false,
             problem: None,
             keys: InstalledEspKeys::default(),
@@ -298,7 +299,7 @@ impl VxlanDevices {
 
     /// Whether all traffic is counted. The fast path is only counted by hooks on the device itself.
     pub(crate) fn is_counted(&self) -> bool {
-        self.is_counted
+        self.counting.is_some()
     }
 
     /// Counts traffic for `weft peers`. Failure has no other effect.
@@ -308,16 +309,21 @@ impl VxlanDevices {
             devices: devices.collect(),
             macs: vxlan.peers.iter().map(|peer| peer.mac).collect(),
         };
-        if wanted.devices.is_empty() || self.counts.as_ref() == Some(&wanted) {
+        if wanted.devices.is_empty() {
+            return;
+        }
+        let table = self.counting.as_mut();
+        let is_damaged = table.is_some_and(|table| !table.is_intact(&self.weft_netns));
+        if !is_damaged && self.counts.as_ref() == Some(&wanted) {
             return;
         }
 
         let devices = wanted.devices.keys().copied().collect();
         let counting = nft::count_vxlan(&self.weft_netns, &devices, &wanted.macs);
-        self.is_counted = counting.is_ok();
-        if let Err(error) = counting {
+        if let Err(error) = &counting {
             info!(%error, "can't count traffic of the vxlan carrier")
         }
+        self.counting = counting.ok();
 
         // Not retried until something changes, because a kernel without support won't gain it.
         self.counts = Some(wanted);

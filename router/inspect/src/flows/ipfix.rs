@@ -19,7 +19,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use tracing::{info, warn};
 use weft_host::core_thread::Core;
 use weft_host::reconcile::thread::Kernel;
-use weft_kernel::{ConnectionCounters, CountedConnection, WeftNetns};
+use weft_kernel::{ConnectionCounters, CountedConnection, CountingTable, WeftNetns};
+use weft_model::AddressPlan;
 use weft_model::view::{View, node_name};
 
 use self::message::{Record, Writer};
@@ -45,25 +46,58 @@ pub async fn serve(
     weft_netns: Arc<WeftNetns>,
     collector: Option<String>,
 ) {
-    let netns = weft_netns.clone();
-    let plan = match collector {
-        Some(_) => core.view().map(|view| view.plan),
-        None => None,
+    let plan = core.view().map(|view| view.plan);
+    let Some((collector, plan)) = collector.zip(plan) else {
+        if let Ok(Err(error)) = spawn_blocking(move || weft_netns.count_no_connections()).await {
+            warn!(%error, "can't switch off the kernel's traffic counters");
+        }
+        return;
     };
-    let set = spawn_blocking(move || match plan {
-        Some(plan) => netns.count_connections(&plan),
-        None => netns.count_no_connections(),
-    });
-    if let Ok(Err(error)) = set.await {
-        warn!(%error, "can't switch the kernel's traffic counters");
-    }
 
-    let Some(collector) = collector else { return };
-    // The next pass disables or enables the fast path, whose packets are not counted.
+    let counting = ensure_counting(&weft_netns, plan, None).await;
+    // The next pass disables the fast path, whose packets are not counted.
     kernel.trigger();
-    match Exporter::new(&core, &weft_netns, &collector) {
-        Ok(exporter) => exporter.run(&core).await,
-        Err(error) => warn!("can't export flows to {collector}: {error:#}"),
+    let exporter = match Exporter::new(&core, &weft_netns, &collector) {
+        Ok(exporter) => exporter,
+        Err(error) => return warn!("can't export flows to {collector}: {error:#}"),
+    };
+    tokio::join!(
+        exporter.run(&core),
+        repair_counting(&weft_netns, plan, counting)
+    );
+}
+
+/// Makes the kernel count all connections, unless this table is intact.
+async fn ensure_counting(
+    netns: &Arc<WeftNetns>,
+    plan: AddressPlan,
+    table: Option<CountingTable>,
+) -> Option<CountingTable> {
+    let netns = netns.clone();
+    let ensure = move || {
+        if let Some(mut table) = table
+            && table.is_intact(&netns)
+        {
+            return Ok(table);
+        }
+        netns.count_connections(&plan)
+    };
+
+    let table = spawn_blocking(ensure).await.ok()?;
+    table
+        .inspect_err(|error| warn!(%error, "can't switch on the kernel's traffic counters"))
+        .ok()
+}
+
+/// Restores the table whenever another program has changed it. Ends if the kernel refuses it.
+async fn repair_counting(
+    netns: &Arc<WeftNetns>,
+    plan: AddressPlan,
+    mut table: Option<CountingTable>,
+) {
+    while table.is_some() {
+        tokio::time::sleep(TICK_INTERVAL).await;
+        table = ensure_counting(netns, plan, table).await;
     }
 }
 

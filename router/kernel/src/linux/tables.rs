@@ -8,3 +8,4 @@ pub mod nft;
 pub(crate) mod policy_sets;
 pub(crate) mod rules;
 pub(crate) mod services;
+pub(crate) mod snapshot;

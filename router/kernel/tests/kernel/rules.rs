@@ -59,6 +59,9 @@ fn removed_and_changed_rules_are_restored() {
             format!("delete rule inet weft test_in handle {whose}"),
             "add rule inet weft test_in drop".to_owned(),
             "chain inet weft test_in '{ policy drop; }'".to_owned(),
+            format!("replace rule inet weft test_in handle {whose} counter drop"),
+            format!("replace rule inet weft test_in handle {whose} ip saddr @test_hosts counter"),
+            "add table inet weft '{ flags dormant; }'".to_owned(),
         ] {
             let damage = damage.replace(&whose, &handle("@test_hosts counter"));
             sh(&format!("nft {damage}"));
@@ -66,9 +69,15 @@ fn removed_and_changed_rules_are_restored() {
             rules.reconcile(place, &[&hosts, &chain()]).unwrap();
             assert!(rules.is_intact(place), "{damage}");
             let text = listed();
-            let whole = text.contains("@test_hosts") && text.contains("{ 192.0.2.1 }");
-            assert!(whole && !text.contains("drop"), "{text}");
+            let whole = text.contains("daddr @test_hosts") && text.contains("{ 192.0.2.1 }");
+            assert!(
+                whole && !text.contains("drop") && !text.contains("dormant"),
+                "{text}"
+            );
         }
+        // Neither packets nor the tables of others count as changes.
+        sh("ping -n -c1 -W2 127.0.0.1; nft add table inet other '{ flags dormant; }'");
+        assert!(rules.is_intact(place));
         let mut nonsense = Table::default();
         nonsense.chain("x", rules!["nonsense"]);
         let refused = rules.reconcile(place, &[&nonsense]);
@@ -246,5 +255,24 @@ fn empty_dynamic_sets_take_little_memory() {
         assert_eq!(listed().matches("size 65535").count(), 200);
         let max = before + 100 * 1024;
         eventually("they gave back what they do not need", || taken() < max);
+    });
+}
+
+#[test]
+fn changes_of_the_table_that_counts_connections_are_noticed() {
+    on_a_host(|lab| {
+        lab.bring_up();
+        let netns = lab.weft_netns();
+        for damage in [
+            "replace rule inet weft_flows track handle 2 counter",
+            "add table inet weft_flows '{ flags dormant; }'",
+            "delete table inet weft_flows",
+        ] {
+            let mut table = netns.count_connections(&lab.view.plan).unwrap();
+            lab.in_weft_netns("nft add table inet other; nft delete table inet other");
+            assert!(table.is_intact(netns), "before {damage}");
+            lab.in_weft_netns(&format!("nft {damage}"));
+            assert!(!table.is_intact(netns), "after {damage}");
+        }
     });
 }

@@ -129,7 +129,13 @@ fn services_removed_by_other_programs_are_restored() {
             "flush table inet weft_services",
             "flush map inet weft_services fronts",
             "flush ruleset",
+            "add table inet weft_services '{ flags dormant; }'",
+            "chain inet weft_services services '{ policy drop; }'",
+            "replace rule inet weft_services services handle HANDLE counter",
         ] {
+            let listed = lab.in_weft_netns("nft -a list chain inet weft_services services");
+            let last = listed.lines().rfind(|line| line.contains("# handle"));
+            let damage = damage.replace("HANDLE", last.unwrap().rsplit(' ').next().unwrap());
             lab.in_weft_netns(&format!("nft {damage}"));
             table.reconcile(place, &wanted).unwrap();
             assert!(table.was_changed(), "{damage}");

@@ -237,6 +237,7 @@ fn an_incomplete_filter_counts_as_missing() {
             "flush chain inet weft base_leak",
             "flush chain inet weft base_vxlan_through",
             "insert rule inet weft base_vxlan_in accept",
+            "add table inet weft '{ flags dormant; }'",
         ] {
             lab.bring_up();
             assert!(nft::guards_vxlan(&lab.host).unwrap(), "before {damage}");
@@ -246,6 +247,31 @@ fn an_incomplete_filter_counts_as_missing() {
             lab.weft_netns().close_unguarded_vxlan(&lab.host).unwrap();
             let link = lab.in_weft_netns("ip -br link show wx0");
             assert!(!link.contains("UP"), "after {damage}: {link}");
+        }
+    });
+}
+
+#[test]
+fn changed_counters_are_noticed_and_restored() {
+    on_a_host(|lab| {
+        trusting(lab, vec![peer(true)]);
+        lab.bring_up();
+        let netns = lab.weft_netns();
+        let count = || nft::count_vxlan(netns, &[VXLAN_CARRIER].into(), &[own_mac()]).unwrap();
+        let listed = || lab.in_weft_netns("nft list table netdev weft");
+        count();
+        let whole = listed();
+        for damage in [
+            "add table netdev weft '{ flags dormant; }'",
+            "flush table netdev weft",
+            "chain netdev weft vxlan_in '{ policy drop; }'",
+        ] {
+            let mut table = count();
+            assert!(table.is_intact(netns), "before {damage}");
+            lab.in_weft_netns(&format!("nft {damage}"));
+            assert!(!table.is_intact(netns), "after {damage}");
+            count();
+            assert_eq!(listed(), whole, "{damage}");
         }
     });
 }

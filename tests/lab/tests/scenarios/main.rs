@@ -18,6 +18,7 @@ mod backups;
 mod bench;
 mod busy;
 mod carriers;
+mod changed_tables;
 mod choice;
 mod clocks;
 mod clouds;

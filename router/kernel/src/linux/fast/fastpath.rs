@@ -317,7 +317,7 @@ impl Installed {
 
 /// The first release had nftables rules instead, in the table of its saved state.
 fn remove_rules() -> Result<()> {
-    let rules = nfnetlink::handles(TableFamily::Netdev, TABLE, None);
+    let rules = nfnetlink::list_rules(TableFamily::Netdev, TABLE, None);
     let rules = rules.doing(|| "read the fast path's table".into())?;
     if !rules.is_empty() {
         feed(&removing(&format!("netdev {TABLE}")))?;

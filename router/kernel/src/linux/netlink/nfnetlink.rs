@@ -18,12 +18,16 @@ const NFNL_SUBSYS_NFTABLES: u16 = 10;
 const NFNL_MSG_BATCH_BEGIN: u16 = 16;
 const NFNL_MSG_BATCH_END: u16 = 17;
 const NFNL_BATCH_GENID: u16 = 1;
+const NFT_MSG_GETTABLE: u16 = 1;
 const NFT_MSG_GETCHAIN: u16 = 4;
 const NFT_MSG_GETRULE: u16 = 7;
 const NFT_MSG_GETSET: u16 = 10;
 const NFT_MSG_GETSETELEM: u16 = 13;
 const NFT_MSG_GETGEN: u16 = 16;
 const NFTA_GEN_ID: u16 = 1;
+const NFTA_TABLE_NAME: u16 = 1;
+const NFTA_TABLE_FLAGS: u16 = 2;
+const NFT_TABLE_F_DORMANT: u32 = 1;
 const NFTA_CHAIN_TABLE: u16 = 1;
 const NFTA_CHAIN_NAME: u16 = 3;
 const NFTA_CHAIN_HOOK: u16 = 4;
@@ -33,6 +37,7 @@ const NFTA_HOOK_HOOKNUM: u16 = 1;
 const NFTA_RULE_TABLE: u16 = 1;
 const NFTA_RULE_CHAIN: u16 = 2;
 const NFTA_RULE_HANDLE: u16 = 3;
+const NFTA_RULE_EXPRESSIONS: u16 = 4;
 pub(crate) const NFTA_RULE_USERDATA: u16 = 7;
 const NFTA_SET_TABLE: u16 = 1;
 const NFTA_SET_NAME: u16 = 2;
@@ -49,6 +54,7 @@ const NFTA_SET_ELEM_EXPR: u16 = 7;
 /// `_KEY_END`.
 const NFTA_SET_ELEM_LASTING: [u16; 4] = [1, 2, 3, 10];
 const NFTA_DATA_VALUE: u16 = 1;
+const NFTA_EXPR_NAME: u16 = 1;
 const NFTA_EXPR_DATA: u16 = 2;
 const NFTA_COUNTER_BYTES: u16 = 1;
 const NFTA_COUNTER_PACKETS: u16 = 2;
@@ -168,6 +174,22 @@ pub(crate) fn generation() -> io::Result<u32> {
         .ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))
 }
 
+/// Whether a table in the calling thread's namespace is dormant. It then lists all its rules, but
+/// gets no packets.
+pub(crate) fn is_dormant(family: TableFamily, table: &str) -> io::Result<bool> {
+    let mut body = vec![family.number(), 0, 0, 0];
+    push(&mut body, NFTA_TABLE_NAME, &terminated(table));
+    let answers = match open()?.request(kind(NFT_MSG_GETTABLE), ACK, &body) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        other => other?,
+    };
+
+    let flags = answers
+        .iter()
+        .find_map(|message| be32(attribute(message.body.get(HEADER..)?, NFTA_TABLE_FLAGS)?));
+    Ok(flags.is_some_and(|flags| flags & NFT_TABLE_F_DORMANT != 0))
+}
+
 /// Returns all chains in the calling thread's namespace.
 pub(crate) fn chains() -> io::Result<Vec<Chain>> {
     let answers = open()?.request(kind(NFT_MSG_GETCHAIN), DUMP, &[0; HEADER])?;
@@ -217,21 +239,9 @@ pub(crate) fn list_rules(
     }
 }
 
-/// Returns the sorted handles of the rules in one chain or the whole table, or none if it does not
-/// exist. The kernel never reuses a handle, so every removed or replaced rule shows.
-pub(crate) fn handles(
-    family: TableFamily,
-    table: &str,
-    chain: Option<&str>,
-) -> io::Result<Vec<u64>> {
-    let chains = handles_by_chain(family, table, chain)?;
-    let mut handles: Vec<u64> = chains.into_values().flatten().collect();
-    handles.sort_unstable();
-    Ok(handles)
-}
-
-/// Like [`handles`], in the order of each chain's rules.
-pub(crate) fn handles_by_chain(
+/// Returns a hash of each rule, by chain and in the order of the rules. The handle alone would not
+/// show `nft replace rule`, which keeps it (`nf_tables_newrule`).
+pub(crate) fn rule_hashes(
     family: TableFamily,
     table: &str,
     chain: Option<&str>,
@@ -240,13 +250,27 @@ pub(crate) fn handles_by_chain(
     for message in list_rules(family, table, chain)? {
         let rule = message.body.get(HEADER..).unwrap_or_default();
         if let Some(chain) = attribute(rule, NFTA_RULE_CHAIN) {
-            chains
-                .entry(text(chain))
-                .or_default()
-                .extend(handle_of(rule));
+            chains.entry(text(chain)).or_default().push(rule_hash(rule));
         }
     }
     Ok(chains)
+}
+
+/// Hashes a rule's handle and expressions. Of the expressions in weft's rules, only counters list
+/// values that packets change.
+fn rule_hash(rule: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    handle_of(rule).hash(&mut hasher);
+
+    let expressions = attribute(rule, NFTA_RULE_EXPRESSIONS).unwrap_or_default();
+    for (_, expression) in attributes(expressions) {
+        let name = attribute(expression, NFTA_EXPR_NAME);
+        name.hash(&mut hasher);
+        if name != Some(b"counter\0") {
+            attribute(expression, NFTA_EXPR_DATA).hash(&mut hasher);
+        }
+    }
+    hasher.finish()
 }
 
 /// Counters of a set element.

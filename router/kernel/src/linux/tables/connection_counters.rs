@@ -19,6 +19,7 @@ use crate::linux::netlink::nfnetlink;
 use crate::linux::netlink::raw::{DUMP, Notifications, RawSocket, attribute, be32, be64};
 use crate::linux::nftables::command::{feed, removing, replacing};
 use crate::linux::system::sysctl;
+use crate::linux::tables::snapshot::CountingTable;
 
 const CTA_STATUS: u16 = 3;
 const CTA_PROTOINFO: u16 = 4;
@@ -35,7 +36,7 @@ const CTA_COUNTERS_BYTES: u16 = 2;
 const CTA_TIMESTAMP_START: u16 = 1;
 const CTA_TIMESTAMP_STOP: u16 = 2;
 /// Exists in weft's namespace while connections are counted.
-const TABLE: &str = "inet weft_flows";
+const TABLE: &str = "weft_flows";
 /// `IPS_ASSURED`: packets were seen in both directions.
 const ASSURED: u32 = 1 << 2;
 /// Multicast group `NFNLGRP_CONNTRACK_DESTROY`.
@@ -106,11 +107,12 @@ impl WeftNetns {
     ///
     /// # Errors
     /// The kernel refuses a setting or a rule.
-    pub fn count_connections(&self, plan: &AddressPlan) -> Result<()> {
+    pub fn count_connections(&self, plan: &AddressPlan) -> Result<CountingTable> {
         self.fast.is_off.store(true, Ordering::Relaxed);
-        self.run(|| -> Result<()> {
+        self.run(|| {
             switch("1")?;
-            Ok(feed(&replacing(TABLE, tracking(plan)))?)
+            feed(&replacing(&format!("inet {TABLE}"), tracking(plan)))?;
+            CountingTable::read(nfnetlink::TableFamily::Inet, TABLE)
         })?
     }
 
@@ -123,12 +125,9 @@ impl WeftNetns {
         self.run(|| {
             // Without the table, the counters may be on for external endpoints.
             let chains = nfnetlink::chains().doing(|| "read the nft chains".into())?;
-            if chains
-                .iter()
-                .any(|chain| TABLE.strip_prefix("inet ") == Some(&chain.table))
-            {
+            if chains.iter().any(|chain| chain.table == TABLE) {
                 switch("0")?;
-                feed(&removing(TABLE))?;
+                feed(&removing(&format!("inet {TABLE}")))?;
             }
             Ok(())
         })?

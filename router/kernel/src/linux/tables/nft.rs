@@ -17,10 +17,11 @@ use crate::linux::namespace::weft_netns::WeftNetns;
 use crate::linux::netlink::nfnetlink::{self, Counted, TableFamily};
 use crate::linux::netlink::raw::ip_address;
 use crate::linux::netlink::transactions::{ForeignChanges, OwnTransactions};
-use crate::linux::nftables::command::replacing;
 pub use crate::linux::nftables::command::{binary, feed};
+use crate::linux::nftables::command::{removing, replacing};
 use crate::linux::nftables::split_table;
 use crate::linux::system::netns::alone;
+use crate::linux::tables::snapshot::CountingTable;
 use crate::table;
 
 /// Bytes of an Ethernet header.
@@ -138,8 +139,12 @@ pub fn guards_vxlan(host: &Host) -> Result<bool> {
 }
 
 fn has_vxlan_chains() -> io::Result<bool> {
+    if nfnetlink::is_dormant(TableFamily::Inet, NFT_TABLE)? {
+        return Ok(false);
+    }
+
     for (chain, count) in vxlan::HOST_CHAINS {
-        let rules = nfnetlink::handles(TableFamily::Inet, NFT_TABLE, Some(chain))?;
+        let rules = nfnetlink::list_rules(TableFamily::Inet, NFT_TABLE, Some(chain))?;
         if rules.len() != count {
             return Ok(false);
         }
@@ -153,9 +158,16 @@ pub fn count_vxlan(
     netns: &WeftNetns,
     devices: &BTreeSet<&'static str>,
     macs: &[[u8; 6]],
-) -> Result<()> {
-    netns.run(|| feed(&vxlan::counting(devices, macs)))??;
-    Ok(())
+) -> Result<CountingTable> {
+    netns.run(|| {
+        // The kernel refuses to change the chains of a table in the transaction that wakes it.
+        let is_dormant = nfnetlink::is_dormant(TableFamily::Netdev, NFT_TABLE);
+        if is_dormant.doing(|| "read the traffic counters for VXLAN".into())? {
+            feed(&removing(&format!("netdev {NFT_TABLE}")))?;
+        }
+        feed(&vxlan::counting(devices, macs))?;
+        CountingTable::read(TableFamily::Netdev, NFT_TABLE)
+    })?
 }
 
 /// Returns the traffic counted since [`count_vxlan`]. Without that call, it counts only received

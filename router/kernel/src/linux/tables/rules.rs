@@ -29,7 +29,8 @@ struct Applied {
 impl Rules {
     /// Brings the table to the union of these parts in one transaction. If the table is intact,
     /// only differences are sent, so that counters of unchanged rules continue. If another program
-    /// has changed a rule or a set, or the state is unknown, the whole table is replaced.
+    /// has changed a rule or a set or has made the table dormant, or if the state is unknown, the
+    /// whole table is replaced.
     ///
     /// # Errors
     /// nft can't be run or refuses the table. The table is unchanged.

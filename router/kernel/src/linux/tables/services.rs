@@ -44,6 +44,7 @@ use crate::linux::nftables::encode::{
 };
 use crate::linux::tables::map_size::MapSizes;
 use crate::linux::tables::nft::Where;
+use crate::linux::tables::snapshot::Snapshot;
 
 /// Name of the table, of family `inet`.
 const TABLE: &str = "weft_services";
@@ -152,7 +153,7 @@ struct Applied {
     service_map: Arc<ServiceMap>,
     /// Slot numbers N for which the chains `of_N` exist.
     slot_counts: BTreeSet<usize>,
-    rules: Vec<u64>,
+    rules: Snapshot,
     map_sizes: MapSizes<4>,
     foreign: ForeignChanges,
 }
@@ -232,7 +233,7 @@ impl Applied {
     }
 
     fn matches_kernel(&self) -> io::Result<bool> {
-        if handles()? != self.rules {
+        if !self.rules.matches_kernel()? {
             return Ok(false);
         }
 
@@ -246,10 +247,6 @@ impl Applied {
 fn has_keys(map: &Map, wanted: &BTreeSet<Vec<u8>>) -> io::Result<bool> {
     let found = nfnetlink::keys(TableFamily::Inet, TABLE, map.name)?;
     Ok(found.len() == wanted.len() && found.iter().all(|key| wanted.contains(key)))
-}
-
-fn handles() -> io::Result<Vec<u64>> {
-    nfnetlink::handles(TableFamily::Inet, TABLE, None)
 }
 
 /// Updates the table in the calling thread's namespace, starting from `last` if that state is known
@@ -310,7 +307,7 @@ fn apply(
 
     let rules = match last {
         Some(last) if !has_new_chains => last.rules,
-        _ => handles()?,
+        _ => Snapshot::take(TableFamily::Inet, TABLE)?,
     };
     Ok(Applied {
         service_map: service_map.clone(),
