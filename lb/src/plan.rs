@@ -469,7 +469,9 @@ fn containers_here(view: &View) -> BTreeSet<Ipv4Addr> {
 /// Returns the container ports behind published ports, with their services. They belong to the
 /// service that has the port of the VIP, which may be another one after a network partition.
 fn targets<'a>(view: &'a View, table: &PortTable<'_>) -> BTreeMap<Target, Vec<&'a Service>> {
+    // No outside client uses a loopback address.
     let claims = table.served_anywhere();
+    let claims = claims.filter(|claim| !claim.place.addr.is_some_and(|ip| ip.is_loopback()));
     let published: BTreeSet<Frontend> = claims
         .map(|c| frontend(c.by.service, c.forwarded))
         .collect();

@@ -269,7 +269,13 @@ fn nat(plan: &LbPlan, table: &mut Table) {
         table.chain("lb_leg_ranges", ranges.collect());
         rules.push("jump lb_leg_ranges".to_owned());
     }
-    let rules = rules![rules, "{add_mark} {ASKS_HOST:#x}", "goto lb_vips"];
+    // The shared VIP also has ports that are published only on loopback, or that the host closes.
+    // So containers must use an address of the host. `lb_unserved` refuses these packets.
+    let shared = families(plan).map(|family| {
+        let vip = family.address(&plan.plan, plan.plan.container_ports4());
+        format!("{} daddr {vip} accept", family.ip)
+    });
+    let rules = rules![shared, rules, "{add_mark} {ASKS_HOST:#x}", "goto lb_vips"];
     table.chain("lb_legs", rules);
 
     let rules = rules![

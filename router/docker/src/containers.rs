@@ -16,9 +16,7 @@ use weft_host::containers::private_names::Inspection;
 use weft_host::error::ApiError;
 use weft_host::warning::stack::StackWarning;
 use weft_model::labels::{NETWORK_LABEL, Selected};
-use weft_model::objects::{
-    Endpoint, MAX_NAMES, PORTS_LABEL, PROJECT_LABEL, PUBLISH_LABEL, WEFT_PREFIX, Which,
-};
+use weft_model::objects::{Endpoint, MAX_NAMES, PROJECT_LABEL, PUBLISH_LABEL, WEFT_PREFIX, Which};
 use weft_model::text::plain;
 use weft_model::view::View;
 use weft_model::{EndpointId, Label, NetworkName};
@@ -89,7 +87,7 @@ impl Driver {
                 .and_then(|network| additional.get(&network).copied());
             // Names and ports lead to the container's previous address.
             let moving = match old {
-                Some(_) => self.vacate(endpoint, inspected.limits(joined)).await,
+                Some(old) => self.vacate(endpoint, old, inspected.limits(joined)).await,
                 None => None,
             };
 
@@ -103,12 +101,12 @@ impl Driver {
             let details = self.attacher.update_details(endpoint, details);
             let selected = Selected::of(&view).keys(&details.labels);
             let described = self.describe(&endpoint, |endpoint| {
-                let moved = moving.as_ref().map(|moving| moving.label.clone());
-                let ports = moved.or_else(|| endpoint.labels.get(PUBLISH_LABEL).cloned());
-                // After the first call, the ports of a declared service are in its own label.
-                let published = ports.as_ref().or(endpoint.labels.get(PORTS_LABEL));
-                let published = published.map(String::as_str);
-                let service = inspected.declared_service(published);
+                let mut record = endpoint.labels.to_map();
+                if let Some(moving) = &moving {
+                    record.insert(PUBLISH_LABEL.to_owned(), moving.label.clone());
+                }
+                let service = inspected.declared_service(&record);
+                let ports = record.remove(PUBLISH_LABEL);
                 endpoint.names = names;
                 endpoint.labels = labels.into();
                 if let Some(service) = service {
@@ -199,19 +197,25 @@ impl Driver {
         }
     }
 
-    /// Removes an endpoint's names and ports, and replaces its labels with `limits`.
+    /// Makes an endpoint the second address beside `first`: removes its names and ports, and
+    /// replaces its labels with `limits`.
     async fn vacate(
         &self,
         endpoint: EndpointId,
+        first: EndpointId,
         limits: Vec<(String, String)>,
     ) -> Option<MovingPorts<'_>> {
         let publishing = self.containers.ports.lock().await;
 
+        let first = self.endpoint(&first).ok();
         let mut label = None;
         let cleared = self.describe(&endpoint, |endpoint| {
             label = endpoint.labels.get(PUBLISH_LABEL).cloned();
             endpoint.names.clear();
             endpoint.labels = limits.into_iter().collect();
+            if let Some(first) = &first {
+                endpoint.set_second_of(first);
+            }
         });
         if let Err(error) = cleared.await {
             warn!(

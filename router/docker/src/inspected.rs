@@ -10,9 +10,9 @@ use weft_host::engine::Config;
 use weft_host::engine::summary::SHORT_ID;
 use weft_model::labels::ALIAS_LABEL;
 use weft_model::objects::{
-    CHECK_LABEL, COMPOSE_SERVICE_LABEL, Condition, Details, ENGINE_HEALTH_LABEL, FULL_NAMES_LABEL,
-    LIMIT_LABELS, MAX_LABEL_PART, MAX_NAMES, PORTS_LABEL, PROJECT_LABEL, PUBLISH_LABEL,
-    SERVICE_LABEL, SERVICE_TAG_LABEL, service_tag,
+    CHECK_LABEL, COMPOSE_SERVICE_LABEL, Condition, ContainerPorts, Details, ENGINE_HEALTH_LABEL,
+    FULL_NAMES_LABEL, LIMIT_LABELS, Labels, MAX_LABEL_PART, MAX_NAMES, PORTS_LABEL, PROJECT_LABEL,
+    PUBLISH_LABEL, SERVICE_LABEL, SERVICE_TAG_LABEL, read_declared_ports, service_tag,
 };
 use weft_model::{EndpointName, Label, NameError};
 
@@ -378,12 +378,10 @@ impl Inspected {
     }
 
     /// Returns the labels of the service that the container declares. Its ports are those of a
-    /// label, or else the exposed ones. `published`: the container's published ports, which become
-    /// the service's.
-    pub(super) fn declared_service(
-        &self,
-        published: Option<&str>,
-    ) -> Option<[(String, String); 2]> {
+    /// label, or else the exposed ones. The published ports in the container's `record` become the
+    /// service's too, except for further ones at a loopback address, which its virtual IP would
+    /// open to the cluster.
+    pub(super) fn declared_service(&self, record: &Labels) -> Option<Labels> {
         let labels = self.config.labels.as_ref()?;
         let name = Label::near(labels.get(SERVICE_LABEL)?).ok()?;
 
@@ -392,16 +390,39 @@ impl Inspected {
             Some(ports) => ports.clone(),
             None => exposed.cloned().collect::<Vec<_>>().join(","),
         };
-        let requested = labels.get(PUBLISH_LABEL).map(String::as_str);
-        let all = [Some(listed.as_str()), requested, published];
-        let ports = all.into_iter().flatten().flat_map(|ports| ports.split(','));
-        let ports: BTreeSet<&str> = ports.map(str::trim).filter(|p| !p.is_empty()).collect();
-        let ports: Vec<&str> = ports.into_iter().collect();
+        let of_service = read_declared_ports(&listed).unwrap_or_default();
+        let is_private = |text: &&str| {
+            text.parse::<ContainerPorts>().is_ok_and(|ports| {
+                let is_listed = |port| {
+                    of_service
+                        .iter()
+                        .any(|own| own.span().has(ports.proto, port))
+                };
+                ports.addr.is_some_and(|ip| ip.is_loopback())
+                    && !(ports.target..=ports.target + (ports.count - 1)).all(is_listed)
+            })
+        };
 
-        Some([
+        let mut published = items(record.get(PUBLISH_LABEL));
+        // After the first call, the service's ports are in its own label.
+        if published.iter().all(is_private) {
+            published.extend(items(record.get(PORTS_LABEL)));
+        }
+        published.extend(items(labels.get(PUBLISH_LABEL)));
+        let (private, mut ports): (BTreeSet<&str>, BTreeSet<&str>) =
+            published.into_iter().partition(is_private);
+        let listed = items(Some(&listed));
+        ports.extend(&listed);
+
+        let private = Vec::from_iter(private.difference(&listed).copied());
+        let mut service = Labels::from([
             (SERVICE_LABEL.to_owned(), name.to_string()),
-            (PORTS_LABEL.to_owned(), ports.join(",")),
-        ])
+            (PORTS_LABEL.to_owned(), Vec::from_iter(ports).join(",")),
+        ]);
+        if !private.is_empty() {
+            service.insert(PUBLISH_LABEL.to_owned(), private.join(","));
+        }
+        Some(service)
     }
 
     /// Whether the container failed to start because weft was not ready, and should start as soon
@@ -413,6 +434,15 @@ impl Inspected {
             && NOT_READY.iter().any(|part| error.contains(part))
             && restarting.contains(&self.host_config.restart_policy.name.as_str())
     }
+}
+
+/// Returns the items of a label that lists ports.
+fn items(list: Option<&String>) -> BTreeSet<&str> {
+    let items = list.into_iter().flat_map(|list| list.split(','));
+    items
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
+        .collect()
 }
 
 #[cfg(test)]
@@ -492,14 +522,29 @@ mod tests {
         let web = inspected(
             r#"{"Config":{"Labels":{"weft.service":"Web"},"ExposedPorts":{"80/tcp":{},"53/udp":{}}}}"#,
         );
-        let [(_, name), (_, ports)] = web.declared_service(Some("8080:80")).unwrap();
-        assert_eq!(
-            (name.as_str(), ports.as_str()),
-            ("web", "53/udp,80/tcp,8080:80")
-        );
-        let listed = weft_model::objects::read_declared_ports(&ports).unwrap();
-        assert_eq!(listed.len(), 2);
-        assert!(inspected("{}").declared_service(None).is_none());
+        let service = web.declared_service(&publishing("8080:80")).unwrap();
+        assert_eq!(service[SERVICE_LABEL], "web");
+        assert_eq!(service[PORTS_LABEL], "53/udp,80/tcp,8080:80");
+        assert_eq!(read_declared_ports(&service[PORTS_LABEL]).unwrap().len(), 2);
+        assert!(inspected("{}").declared_service(&Labels::new()).is_none());
+    }
+
+    fn publishing(ports: &str) -> Labels {
+        [(PUBLISH_LABEL.to_owned(), ports.to_owned())].into()
+    }
+
+    #[test]
+    fn a_port_on_loopback_is_not_added_to_a_service() {
+        let web = inspected(r#"{"Config":{"Labels":{"weft.service":"web","weft.ports":"80"}}}"#);
+        let all = "8080:80,127.0.0.1:8081:80,127.0.0.1:9000:9000";
+        let service = web.declared_service(&publishing(all)).unwrap();
+        assert_eq!(service[PORTS_LABEL], "127.0.0.1:8081:80,80,8080:80");
+        assert_eq!(service[PUBLISH_LABEL], "127.0.0.1:9000:9000");
+
+        let of_0_7 = [(PORTS_LABEL.to_owned(), format!("80,{all}"))].into();
+        for record in [&service, &of_0_7] {
+            assert_eq!(web.declared_service(record).as_ref(), Some(&service));
+        }
     }
 
     #[test]

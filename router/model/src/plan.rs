@@ -77,7 +77,7 @@ impl AddressPlan {
     }
 
     /// Virtual IP for published ports of single containers: the last one, which no service or
-    /// endpoint gets.
+    /// endpoint gets. Only the host itself may send packets to it.
     pub fn container_ports4(&self) -> Ipv4Addr {
         self.vips().broadcast()
     }

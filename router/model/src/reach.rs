@@ -201,6 +201,10 @@ impl<'a> Party<'a> {
         }
     }
 
+    fn is_host(&self) -> bool {
+        matches!(self, Self::Endpoint(endpoint) if endpoint.is_host())
+    }
+
     /// The client's host in the cluster, if it has one.
     fn node(&self) -> Option<NodeId> {
         match self {
@@ -262,6 +266,9 @@ fn translate<'a>(
             Traffic::Echo | Traffic::Port(_, 53) => Ok(Destination::Dns),
             Traffic::Port(..) => Err(Closed::DnsAlone),
         },
+        Place::Inside(ip) if ip == view.plan.container_ports4() && !from.is_host() => {
+            Err(Closed::Nobody { address: to })
+        }
         Place::Inside(ip) if view.plan.vips().contains(&ip) => {
             let service = behind_vip(view, ip, traffic)?;
             Ok(Destination::Service(service, traffic))

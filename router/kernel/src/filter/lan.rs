@@ -218,6 +218,7 @@ pub(super) fn host_rules(table: &mut Table, view: &View) -> Vec<String> {
     for lan in own_lans(view) {
         let refused = published
             .frontends()
+            .filter(|(service, _)| service.vip != view.plan.container_ports4())
             .filter(|(service, ports)| !reaches_all(view, lan, service, ports))
             .flat_map(|(service, at)| {
                 both(|family| {
@@ -231,6 +232,10 @@ pub(super) fn host_rules(table: &mut Table, view: &View) -> Vec<String> {
             refusal_chain(table);
         }
 
+        let shared = both(|family| {
+            let vip = family.address(&view.plan, view.plan.container_ports4());
+            format!("{} daddr {vip} counter reject", family.ip)
+        });
         let chain = format!("base_lan_{}", lan.id);
         // A packet from another interface than the subnet's has a forged source.
         table.chain(
@@ -239,6 +244,7 @@ pub(super) fn host_rules(table: &mut Table, view: &View) -> Vec<String> {
                 "ct status dnat return",
                 "ct direction reply return",
                 "fib saddr . iif oif missing counter drop",
+                shared,
                 refused,
                 "accept"
             ],

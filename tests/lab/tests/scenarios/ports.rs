@@ -1,5 +1,6 @@
 //! Ports of services: port ranges, ports at one address, and ports that programs on the hosts use.
 
+mod loopback;
 mod stories;
 pub(crate) mod table;
 
@@ -257,8 +258,37 @@ fn a_host_publishes_only_allowed_ports_and_addresses() {
     });
 }
 
-/// The server sees the address of the host that relays the connection, because it can't see an IPv6
-/// address.
+/// A server that stops gracefully closes its listener first.
+#[test]
+fn an_ipv6_client_s_connection_outlives_the_listener_of_a_server_without_ipv6() {
+    let lab = Lab::new("ipv4-closing");
+    let host = lab.host("h1", &lab.subnet("a"));
+    let outside = lab.client("outside", &lab.subnet("o"));
+    host.up(&[]);
+    let echo = host.serve("echo", &[]);
+    let config = host.dir().join("haproxy.cfg");
+    let text = format!(
+        "listen relay\n bind 0.0.0.0:80\n server echo {}:80\n",
+        echo.ip()
+    );
+    std::fs::write(&config, text).unwrap();
+    let command = format!("echo ready; exec haproxy -q -db -f {}", config.display());
+    let old = Container::start(&host, "old", &["-p", "8080:80"], &["sh", "-c", &command]);
+
+    let to = format!("[{}]:8080", host.v6());
+    let tables = || old.run(&["nft", "list", "tables"]).ok();
+    lab.wait("weft relays IPv6", 20, || tables().contains("weft_proxied"));
+    let connection = outside.spawn_tool("hold", &["hold", &to]);
+    weft_lab::wait_for_answers(&lab, &connection);
+
+    old.run(&["kill", "-USR1", &old.pid().to_string()]).ok();
+    lab.wait("weft has noticed", 30, || {
+        !tables().contains("weft_proxied")
+    });
+    weft_lab::wait_for_answers(&lab, &connection);
+}
+
+/// The server can't see an IPv6 address, so it sees a reserved one that it has no reason to trust.
 #[test]
 fn ipv6_clients_reach_a_published_server_that_listens_on_ipv4_alone() {
     let lab = Lab::profiled("ipv4-only");
@@ -280,6 +310,8 @@ frontend tells
     let flags = ["--name", "old", "-p", "8080:80"];
     let old = Container::start(&h2, "old", &flags, &["sh", "-c", &command]);
     let get = |to: String| outside.run(&["curl", "-sS", "--max-time", "5", &to]);
+    let stand_in = weft_kernel::pseudo_clients::address_of(outside.v6());
+    assert!(stand_in.octets()[0] >= 240, "{stand_in}");
     for host in [&h1, &h2] {
         let mut seen = String::new();
         lab.wait("it answers on IPv6", 20, || {
@@ -287,7 +319,7 @@ frontend tells
             seen = out.stdout.trim().to_owned();
             out.is_ok()
         });
-        assert_eq!(seen, h2.overlay_ip().to_string());
+        assert_eq!(seen, stand_in.to_string());
         let four = get(format!("http://{}:8080/", host.v4())).ok();
         assert_eq!(four, outside.v4().to_string());
     }
@@ -298,9 +330,15 @@ frontend tells
 
     h2.weft(&["restart"]).ok();
     let to = format!("http://[{}]:8080/", h1.v6());
-    assert_eq!(get(to).ok(), h2.overlay_ip().to_string());
+    assert_eq!(get(to).ok(), stand_in.to_string());
+    // Some servers trust the subnets of their interfaces.
+    assert!(!old.run(&["ip", "-4", "addr"]).ok().contains("inet 246."));
     let tables = || old.run(&["nft", "list", "tables"]).ok();
     assert!(tables().contains("weft_"), "{}", tables());
     h2.weft(&["down", "--yes"]).ok();
     lab.wait("nothing stays in the container", 10, || tables().is_empty());
+    let routes = old
+        .run(&["ip", "-4", "route", "show", "table", "local"])
+        .ok();
+    assert!(!routes.contains("246."), "{routes}");
 }
