@@ -8,7 +8,9 @@
 //!                              \--destroy, disconnect--> address is free
 //! ```
 //! Before Docker 29, requests don't say which container is starting. So a container gets its old
-//! address back if no other one can be starting, and otherwise on an additional interface.
+//! address back if no other one can be starting, and otherwise on an additional interface. Docker's
+//! own address then becomes the container's *second* one: it has no names, but all rules of the
+//! first apply to it (`View::first_of`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

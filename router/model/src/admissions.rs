@@ -30,6 +30,7 @@ impl From<&Rule> for Admission {
 
 /// Clients that rules and the container's own label admit.
 pub fn admissions_of(view: &View, to: &Endpoint) -> Vec<Admission> {
+    let to = view.first_of(to).unwrap_or(to);
     let rules = view.rules.iter();
     let rules = rules.filter(|rule| view.selects(&rule.to.at, to));
     let published = of_published_ports(view).into_iter();
@@ -66,6 +67,13 @@ pub fn admissions(view: &View) -> Admissions {
                 .push(Arc::new(admission));
         }
     }
+
+    for (first, second) in view.seconds() {
+        match admissions.get(&first.ip).cloned() {
+            Some(of_first) => admissions.insert(second.ip, of_first),
+            None => admissions.remove(&second.ip),
+        };
+    }
     admissions
 }
 
@@ -78,7 +86,7 @@ pub fn clients<'a>(
     for Admission { from, .. } in admissions.values().flatten().map(Arc::as_ref) {
         clients
             .entry(from)
-            .or_insert_with(|| view.containers_of(from));
+            .or_insert_with(|| view.endpoints_of(from));
     }
     clients
 }

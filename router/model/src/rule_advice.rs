@@ -305,6 +305,7 @@ fn closed_port(view: &View, name: &NodeName, ports: Option<Span>) -> Option<Stri
 /// several, the shortest one. A container without a name can only be selected with its whole
 /// network. A pod's name alone would also select its namesakes in other namespaces.
 pub fn selector_of(view: &View, container: &Endpoint) -> Selector {
+    let container = view.first_of(container).unwrap_or(container);
     if let Some(pod) = pod_selector(container) {
         return pod;
     }

@@ -270,7 +270,7 @@ fn clients(table: &mut Table, view: &View, admissions: &Admissions) {
     let ruled = view.rules.iter().map(|rule| &rule.from);
     for selector in admitted.chain(ruled).collect::<BTreeSet<&Selector>>() {
         let ips: Vec<_> = view
-            .containers_of(selector)
+            .endpoints_of(selector)
             .into_iter()
             .map(|e| e.ip)
             .collect();

@@ -60,7 +60,7 @@ pub enum RoutedBy {
 pub(crate) fn plan_beside_engine(
     addresses: &AddressPlan,
     networks: &[NetworkView],
-    interfaces: Vec<ContainerInterface>,
+    mut interfaces: Vec<ContainerInterface>,
     others: &OtherNetworks,
 ) -> Kernel {
     let mut kernel = plan_container_routes(addresses, networks, interfaces.clone(), others);
@@ -68,6 +68,9 @@ pub(crate) fn plan_beside_engine(
 
     let vips = addresses.vips();
     let is_default = !others.routes.contains(&Ipv4Net::default().into());
+    // Of two interfaces in one network, the later one here gets the routes. That must be the one
+    // that weft has added, which has the address of the container's names.
+    interfaces.sort_by_key(|interface| !interface.is_on_link);
     for interface in &interfaces {
         // Several of the container's networks can reach the virtual IPs. The network with the
         // lowest number is preferred, and internal ones come last, because nothing leaves them.

@@ -340,6 +340,13 @@ impl Endpoint {
         self.valid_published_ports().unwrap_or_default()
     }
 
+    /// The endpoint of which it claims to be a second address. [`View::first_of`] checks the claim.
+    ///
+    /// [`View::first_of`]: crate::view::View::first_of
+    pub fn second_of(&self) -> Option<(EndpointId, Ipv4Addr)> {
+        self.labels.fields().second_of
+    }
+
     /// The published ports that only its own host serves.
     pub fn local_ports(&self) -> &[ContainerPorts] {
         &self.labels.fields().local_ports

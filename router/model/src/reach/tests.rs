@@ -375,3 +375,72 @@ fn metadata_services_are_never_translated_to() {
         assert_eq!(view.translations().len(), count, "{address}");
     }
 }
+
+#[test]
+fn only_the_host_uses_the_virtual_ip_of_containers_ports() {
+    let mut view = view();
+    let ports = "127.0.0.1:5432:5432,9000:80".to_owned();
+    let ports = (crate::objects::PUBLISH_LABEL.to_owned(), ports);
+    view.endpoints[4].labels.extend([ports]);
+    view.derive_ports();
+
+    let shared = view.plan.container_ports4().octets();
+    let port = |port| Traffic::Port(Proto::Tcp, port);
+    for (from, to, traffic, wanted) in [
+        ([10, 32, 1, 1], shared, port(5432), "+service"),
+        (A, shared, port(5432), "-nobody"),
+        (A, shared, port(9000), "-nobody"),
+        (A, HERE, port(5432), "-host"),
+        (A, HERE, port(9000), "+published"),
+    ] {
+        assert_eq!(
+            code(&ask(&view, from, to, traffic)),
+            wanted,
+            "{from:?} {to:?} {traffic:?}"
+        );
+    }
+}
+
+#[test]
+fn rules_apply_to_both_addresses_of_a_container() {
+    use crate::admissions::admissions;
+    const SECOND: [u8; 4] = [10, 32, 1, 9];
+    const FOREIGN: [u8; 4] = [10, 32, 2, 9];
+
+    let mut view = view();
+    view.networks[0].policy = PolicyMode::Enforce;
+    let rule = |from: &str, to: &str| Rule {
+        from: from.parse().unwrap(),
+        to: to.parse().unwrap(),
+    };
+    view.rules = vec![rule("a", "web:80"), rule("web", "a:22")];
+    let first = view.endpoints[2].clone();
+    for (host, ip) in [(1, SECOND), (2, FOREIGN)] {
+        let mut second = attached(host, EndpointKind::Container, ip, "nameless");
+        second.names.clear();
+        second.set_second_of(&first);
+        view.endpoints.push(second);
+    }
+
+    for (from, to, traffic, wanted) in [
+        (SECOND, B, WEB, "+rule"),
+        (B, SECOND, SSH, "+rule"),
+        (SECOND, B, SSH, "-policy"),
+        // A host can't claim another host's container.
+        (FOREIGN, B, WEB, "-policy"),
+        (B, FOREIGN, SSH, "-policy"),
+    ] {
+        assert_eq!(
+            code(&ask(&view, from, to, traffic)),
+            wanted,
+            "{from:?} {to:?} {traffic:?}"
+        );
+    }
+    let admissions = admissions(&view);
+    assert_eq!(admissions[&SECOND.into()], admissions[&first.ip]);
+    assert_eq!(view.containers_of(&view.rules[0].from), [&first]);
+
+    // Another container gets the first address.
+    view.endpoints[2].id = EndpointId([9; 8]);
+    assert_eq!(code(&ask(&view, SECOND, B, WEB)), "-policy");
+}

@@ -34,6 +34,8 @@ struct Index {
     by_group: BTreeMap<IpAddr, Vec<u32>>,
     /// Containers that get the packets of all groups.
     in_every_group: Vec<u32>,
+    /// Endpoints that claim to be the second address of a container.
+    seconds: Vec<u32>,
 }
 
 impl Selection {
@@ -85,9 +87,40 @@ impl View {
         selected
     }
 
-    /// Containers that `selector` selects.
+    /// Returns the endpoint with the names and labels of a container that has a second address.
+    /// Returns `None` unless `second` is such an address.
+    pub fn first_of(&self, second: &Endpoint) -> Option<&Endpoint> {
+        let (id, ip) = second.second_of()?;
+        self.endpoint_at(ip).filter(|first| {
+            (first.id, first.node, &first.network) == (id, second.node, &second.network)
+                && first.second_of().is_none()
+        })
+    }
+
+    /// Returns the second addresses of containers, each after the container's first endpoint.
+    pub fn seconds(&self) -> Vec<(&Endpoint, &Endpoint)> {
+        let pair = |second| Some((self.first_of(second)?, second));
+        match self.selection.index(&self.endpoints) {
+            Some(index) => at_positions(&self.endpoints, &index.seconds)
+                .filter_map(pair)
+                .collect(),
+            None => self.endpoints.iter().filter_map(pair).collect(),
+        }
+    }
+
+    /// Like [`Self::containers_of`], with the second addresses of these containers.
+    pub fn endpoints_of(&self, selector: &Selector) -> Vec<&Endpoint> {
+        let mut seconds = self.seconds();
+        seconds.retain(|(first, _)| self.selects(selector, first));
+
+        let mut endpoints = self.containers_of(selector);
+        endpoints.extend(seconds.into_iter().map(|(_, second)| second));
+        endpoints
+    }
+
+    /// Containers that `selector` selects, each once.
     pub fn containers_of(&self, selector: &Selector) -> Vec<&Endpoint> {
-        let is_selected = |endpoint: &&Endpoint| self.selects(selector, endpoint);
+        let is_selected = |e: &&Endpoint| self.first_of(e).is_none() && self.selects(selector, e);
         let Some(index) = self.selection.index(&self.endpoints) else {
             return self.endpoints.iter().filter(is_selected).collect();
         };
@@ -149,8 +182,9 @@ impl View {
         self.endpoints.get(position as usize)
     }
 
-    /// Whether a policy rule's selector selects this endpoint.
+    /// Whether a policy rule's selector selects this endpoint's container.
     pub fn selects(&self, selector: &Selector, endpoint: &Endpoint) -> bool {
+        let endpoint = self.first_of(endpoint).unwrap_or(endpoint);
         let is_selected = match selector {
             Selector::Name(name) => {
                 let service = self.service(name.as_str());
@@ -231,6 +265,9 @@ impl Index {
         for (position, endpoint) in (0u32..).zip(endpoints) {
             if endpoint.is_workload() {
                 index.add(position, endpoint);
+            }
+            if endpoint.second_of().is_some() {
+                index.seconds.push(position);
             }
         }
         index

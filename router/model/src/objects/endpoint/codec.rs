@@ -11,6 +11,7 @@
 //! * The key of a label decides about the role, even if its value is unreadable.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::str::FromStr;
 
 use ipnet::IpNet;
@@ -32,10 +33,12 @@ use crate::objects::{
     write_container_ports, write_host_ports,
 };
 use crate::underlay::{HostName, NAMES_LABEL};
-use crate::{Label, PodId};
+use crate::{EndpointId, Label, PodId};
 
 const DOCKER_API_LABEL: &str = "weft.docker-api";
 const NETWORK_POLICY_LABEL: &str = "weft.network-policy";
+/// `ID@ADDRESS` of the endpoint that has the names of the same container.
+const SECOND_OF_LABEL: &str = "weft.second-of";
 const OUTSIDE_LABEL: &str = "weft.outside";
 const LAN_LABEL: &str = "weft.lan";
 /// Subnets of a LAN inside the cluster's range. Version 0.4.0 must not read them: it would give
@@ -87,6 +90,7 @@ pub(super) struct Fields {
     pub(super) project: Option<String>,
     pub(super) full_names: Vec<String>,
     pub(super) details_revision: Option<u64>,
+    pub(super) second_of: Option<(EndpointId, Ipv4Addr)>,
     pub(super) health: Health,
     pub(super) engine_health: Condition,
     pub(super) groups: Option<Groups>,
@@ -131,6 +135,7 @@ impl Fields {
             full_names: parse_list(labels, FULL_NAMES_LABEL),
             details_revision: text(labels, DETAILS_LABEL)
                 .and_then(|hex| u64::from_str_radix(hex, 16).ok()),
+            second_of: decode_second_of(labels),
             health: text(labels, HEALTH_LABEL)
                 .map(Health::read)
                 .unwrap_or_default(),
@@ -168,6 +173,11 @@ fn decode_pod_id(labels: &Labels) -> Option<PodId> {
     labels.get(POD_LABEL)?;
     let namespace = labels.get(POD_NAMESPACE_LABEL)?;
     Some(PodId::new(namespace, labels.get(POD_UID_LABEL)?))
+}
+
+fn decode_second_of(labels: &Labels) -> Option<(EndpointId, Ipv4Addr)> {
+    let (id, ip) = text(labels, SECOND_OF_LABEL)?.split_once('@')?;
+    Some((id.parse().ok()?, ip.parse().ok()?))
 }
 
 fn decode_target_state(labels: &Labels) -> TargetState {
@@ -301,6 +311,12 @@ impl Endpoint {
     pub fn set_published_ports(&mut self, ports: &[ContainerPorts]) {
         self.labels
             .set(PUBLISH_LABEL, non_empty(write_container_ports(ports)));
+    }
+
+    /// Makes it a second address of the container that has `first` in the same network.
+    pub fn set_second_of(&mut self, first: &Self) {
+        let value = format!("{}@{}", first.id, first.ip);
+        self.labels.set(SECOND_OF_LABEL, Some(value));
     }
 
     pub fn set_local_ports(&mut self, ports: &[ContainerPorts]) {

@@ -111,6 +111,63 @@ fn a_container_with_its_former_process_id_gets_its_name_and_address() {
     assert!(has_repeated, "each start had another process id");
 }
 
+#[test]
+fn rules_apply_to_all_packets_of_a_container_with_a_second_address() {
+    let lab = Lab::new("docker-identity");
+    let h1 = lab.host("h1", &lab.subnet("a"));
+    let outside = lab.client("outside", &lab.subnet("o"));
+    let _server = outside.spawn_tool("server", &["serve", "--name", "outside", "--port", "80"]);
+    let mut engine = Engine::docker(&h1, &[]);
+    h1.up(&[]);
+    lab.wait("Docker has weft's network", 30, || {
+        engine.run(&["network", "inspect", "weft"]).is_ok()
+    });
+    let names = ["web", "job"];
+    for name in names {
+        engine.serve(name, &[&ALWAYS[..], &["--stop-timeout", "0"]].concat());
+    }
+    let first = address(&engine, "web", "weft");
+    let db = h1.serve("db", &[]);
+    let far = format!("{}:80", outside.v4());
+    h1.paste(&format!(
+        "weft service create db --port 80 && weft policy allow web db:80 &&
+         weft policy allow web {far} && weft policy allow db web:80 && weft policy enforce default"
+    ))
+    .ok();
+
+    engine.restart();
+    let ask = |from: &str, to: &str, flags: &[&str]| {
+        let ask = ["lab-tool", "ask", "tcp", to, "--wait", "1"];
+        engine.exec(from, &[&ask[..], flags].concat()).stdout
+    };
+    // Servers see the address that the container's name has.
+    for to in ["db:80".to_owned(), format!("{}:80", db.ip())] {
+        lab.wait(&format!("web reaches {to} from {first}"), 30, || {
+            ask("web", &to, &[]).starts_with(&format!("db {first} "))
+        });
+    }
+    lab.wait("web reaches the outside", 20, || {
+        ask("web", &far, &[]).starts_with("outside ")
+    });
+
+    // Before Docker 29, this is another address. A program may bind it, and a proxy may use it.
+    let second = address(&engine, "web", "weft");
+    let direct = format!("{}:80", db.ip());
+    let bound = ask("web", &direct, &["--from", &format!("{second}:2000")]);
+    assert!(bound.starts_with(&format!("db {second} ")), "{bound}");
+    assert!(db.ask("tcp", &format!("{second}:80")).is_ok());
+
+    lab.wait("job runs", 20, || {
+        ask("job", "127.0.0.1:80", &[]).starts_with("job ")
+    });
+    for to in [&direct, &far, &format!("{second}:80")] {
+        assert_eq!(ask("job", to, &[]), "", "{to}");
+    }
+    let rules = h1.weft(&["policy", "ls", "--json"]).json();
+    let mut rules = rules["rules"].as_array().unwrap().iter();
+    assert!(rules.all(|rule| rule["clients"] == 1));
+}
+
 /// A connection between the containers.
 fn hold(lab: &Lab, from: &Engine, to: &str) -> Spawned {
     let to = format!("{to}:80");
