@@ -14,6 +14,7 @@ mod isolation;
 pub(crate) mod jobs;
 pub(crate) mod lookups;
 pub(crate) mod namespaces;
+mod old_connections;
 pub mod pace;
 mod published_path;
 mod refusals;

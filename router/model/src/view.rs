@@ -19,7 +19,7 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use crate::carrier::{Carrier, VxlanPeer, VxlanView, Why};
-use crate::objects::{ClosedPorts, services_of_containers, unrecorded_services};
+use crate::objects::{ClosedPorts, PolicyMode, services_of_containers, unrecorded_services};
 use crate::objects::{Endpoint, ManualName, Member, NetworkView, Rule, Service};
 use crate::objects::{
     Kind, Level, PortReservation, ProjectFile, ProjectHomes, ProjectPart, PublicKey,
@@ -331,6 +331,18 @@ impl View {
     /// Whether any network has a policy.
     pub fn has_policy(&self) -> bool {
         self.networks.iter().any(NetworkView::has_policy)
+    }
+
+    /// Returns the view that results if all watched networks are enforced.
+    pub fn with_watched_enforced(&self) -> Self {
+        let mut view = self.clone();
+        for network in &mut view.networks {
+            if network.policy == PolicyMode::Watch {
+                network.policy = PolicyMode::Enforce;
+            }
+        }
+        view.selection = Selection::stored();
+        view
     }
 
     /// The network with this address, if traffic to and from other networks needs a rule.

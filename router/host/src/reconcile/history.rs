@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::{fs, io};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -13,9 +13,12 @@ use weft_kernel::nft::Where;
 use weft_kernel::{Host, KernelError, UnmatchedFlow, WeftNetns};
 use weft_model::NetworkName;
 use weft_model::objects::{Domain, UnmatchedRow};
+use weft_model::outside::Outside;
 use weft_model::view::View;
 
 use super::lookups::{Lookups, RuleAddresses, rule_names};
+use super::namespaces::SharedNamespaces;
+use super::old_connections::{OpenFlows, Watching};
 use super::unmatched::{Recorded, UnmatchedTraffic};
 use crate::system::spool::Spool;
 use crate::system::whole_file;
@@ -51,6 +54,8 @@ pub(crate) struct History {
     traffic: UnmatchedTraffic,
     /// Outside names of the rules in the last pass. `None` before the first one.
     names: Option<BTreeSet<Domain>>,
+    /// The policy with which open connections were last compared.
+    watching: Option<Watching>,
     stored: Stored,
     stored_at: u64,
 }
@@ -71,6 +76,7 @@ impl History {
             lookups,
             traffic: UnmatchedTraffic::default(),
             names: None,
+            watching: None,
             stored: Stored::default(),
             stored_at: 0,
         })
@@ -126,6 +132,38 @@ impl History {
         lookups.take_over(addresses.clone(), left, now);
         self.traffic = UnmatchedTraffic::resume(connections, since.clone());
         self.traffic.on_left_counters(view, &lookups, counted, now);
+    }
+
+    /// Records the open connections without a rule if the policy has changed. Must be called when
+    /// the packet filter is in force, which records all later ones.
+    pub(crate) fn on_filter(
+        &mut self,
+        netns: &WeftNetns,
+        containers: &SharedNamespaces,
+        view: &View,
+        outside: &Outside,
+        now: u64,
+    ) {
+        let watching = Watching::of(view);
+        if watching.is_none() || watching == self.watching {
+            self.watching = watching;
+            return;
+        }
+        let Some(containers) = containers.as_ref().and_then(Weak::upgrade) else {
+            return;
+        };
+
+        match OpenFlows::read(netns, &*containers) {
+            Ok(open) => {
+                let open = open.without_rule(view, outside);
+                self.traffic
+                    .on_open_flows(view, &self.lookups.lock(), open, now);
+                self.watching = watching;
+            }
+            Err(error) => {
+                warn!(%error, "can't read which open connections need a rule; trying again")
+            }
+        }
     }
 
     /// Reads the kernel's counters, and adds the multicast flows that the daemon has `distributed`.

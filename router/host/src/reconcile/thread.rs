@@ -478,8 +478,8 @@ impl Worker {
             .on_view(&self.weft_netns, &self.host, &view, seconds());
         let departures = std::mem::take(&mut self.kernel.inputs.lock().departures);
         let mut inputs = self.kernel.inputs.lock().clone();
-        self.flows
-            .on_containers(inputs.containers.clone(), departures);
+        let containers = inputs.containers.clone();
+        self.flows.on_containers(containers.clone(), departures);
         let refuses_ended = inputs.refuses_ended;
         let distributed = std::mem::take(&mut inputs.unmatched);
         let isolation = inputs.isolation.take();
@@ -512,6 +512,8 @@ impl Worker {
                 lans: facts.outside.lans.clone(),
             };
             self.flows.update(&reachable, &known, &mut balance);
+            self.history
+                .on_filter(&self.weft_netns, &containers, &policed, &known, seconds());
             self.isolation.forget_refused(&self.weft_netns, &self.host);
         }
         self.balance = Some(balance);

@@ -115,6 +115,19 @@ impl UnmatchedTraffic {
         self.add(rows_of(view, lookups, grown), now);
     }
 
+    /// Adds open connections, unless their rules are recorded already.
+    pub(super) fn on_open_flows(
+        &mut self,
+        view: &View,
+        lookups: &Lookups,
+        open: Vec<(UnmatchedFlow, u64)>,
+        now: u64,
+    ) {
+        let mut rows = rows_of(view, lookups, open);
+        rows.retain(|(row, _)| !self.recorded.rows.contains_key(&row.rule));
+        self.add(rows, now);
+    }
+
     /// Returns recorded flows that the kernel should forget, because its sets are half full.
     pub(super) fn surplus(counted: &[(UnmatchedFlow, u64)]) -> Vec<UnmatchedFlow> {
         let capacity = weft_kernel::filter::MAX_UNMATCHED as usize;

@@ -18,7 +18,7 @@ use super::data::{Arrow, ArrowState, BoxKind, Map, UNSEEN};
 use super::destination::{Destination, Destinations};
 use super::report::{End, Figures, Pair, Report, Row};
 
-/// Limit for each list of texts in an arrow.
+/// Limit for the lists of examples in an arrow. Its commands must be complete.
 const MAX_TEXTS: usize = 8;
 /// Name of the box for addresses that no container has any more.
 const ENDED: &str = "ended containers";
@@ -292,7 +292,7 @@ impl<'a> Builder<'a> {
             insert_bounded(&mut arrow.through, Some(address.to_string()));
         }
         if matches!(access, Access::Watched(_) | Access::NeedsRule(_)) {
-            insert_bounded(&mut arrow.allow, connection.allow_command(view, boxes));
+            arrow.allow.extend(connection.allow_command(view, boxes));
         }
 
         let (state, reason) = match access {

@@ -739,6 +739,23 @@ fn outside_servers_share_a_row_if_they_share_a_rule() {
 }
 
 #[test]
+fn commands_cover_all_outside_servers_of_a_watched_client() {
+    let mut view = view(0);
+    let joined = |view: &View| {
+        let rows = (1..=20).map(|last| row(last.into(), pair([198, 51, 100, last], 443), open()));
+        join_outside_servers(view, &Outside::default(), rows.collect())
+    };
+    assert_eq!(joined(&view).len(), 1);
+
+    view.networks[0].policy = PolicyMode::Watch;
+    let arrows = with_rows(&view, joined(&view)).arrows;
+    let commands =
+        (1..=20).map(|last| format!("weft policy allow shop/app0 198.51.100.{last}:443"));
+    assert_eq!(arrows.len(), 1);
+    assert_eq!(arrows[0].allow, commands.collect());
+}
+
+#[test]
 fn cut_report_keeps_refusals_and_is_named() {
     let busy = Figures {
         open: 100_000,

@@ -147,7 +147,8 @@ impl Measurement {
 }
 
 /// Adds their rules to the rows for outside servers, and joins those of a client that differ only
-/// in the server's address. Failures keep their addresses, because each may need its own rule.
+/// in the server's address. Failures, and connections that lack a rule in a network with a policy,
+/// keep their addresses, because each may need its own rule.
 pub(super) fn join_outside_servers(view: &View, outside: &Outside, mut rows: Vec<Row>) -> Vec<Row> {
     let hosts = view.member_addresses();
     let mut joined = BTreeMap::new();
@@ -168,7 +169,9 @@ pub(super) fn join_outside_servers(view: &View, outside: &Outside, mut rows: Vec
         let traffic = Traffic::Port(pair.proto, pair.port);
         let rule = client.and_then(|client| outside.rule_for(view, client, pair.to, traffic));
         row.rule = rule.map(ToString::to_string);
-        if row.figures.has_failures() || hosts.contains_key(&pair.to) {
+        let network = client.and_then(|client| view.network(client.network.as_str()));
+        let lacks_rule = rule.is_none() && network.is_some_and(|network| network.has_policy());
+        if row.figures.has_failures() || lacks_rule || hosts.contains_key(&pair.to) {
             others.push(row);
             continue;
         }

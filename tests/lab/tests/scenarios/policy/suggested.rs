@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use weft_lab::{Container, Lab};
+use weft_lab::{Container, Lab, wait_for_answers};
 
 /// Requests of each kind after the policy is enforced.
 const REQUESTS: u32 = 5000;
@@ -80,5 +80,74 @@ fn twenty_kinds_of_traffic_continue_under_the_twenty_suggested_rules() {
         assert_eq!(code, 0, "{kind}: {}", sender.stderr());
         let all = format!("answered {count} failed 0 ");
         assert!(output.contains(&all), "{kind}: {output}");
+    }
+}
+
+#[test]
+fn connections_that_are_older_than_the_watching_are_suggested_and_continue() {
+    let lab = Lab::new("policy-old");
+    let [h1, h2] = lab.pair();
+    let outside = lab.client("outside", &lab.subnet("o"));
+    let _server = outside.spawn_tool("server", &["serve", "--name", "outside", "--port", "80"]);
+    let app = h1.serve("app", &[]);
+    let near = h1.serve("near", &[]);
+    let [db, _cache, allowed] = ["db", "cache", "allowed"].map(|name| h2.serve(name, &[]));
+    let _blog = h2.serve_with("blog", &["-p", "8080:80"]);
+    h1.weft(&["service", "create", "cache", "--port", "80"])
+        .ok();
+    h1.weft(&["policy", "allow", "app", "allowed:80"]).ok();
+
+    let services = h1.weft(&["service", "ls", "--json"]).json();
+    let vip = services[0]["vip"].as_str().unwrap();
+    let far = format!("{}:80", outside.v4());
+    let servers = [
+        format!("{}:80", db.ip()),
+        format!("[{}]:80", near.ip6()),
+        format!("{vip}:80"),
+        format!("{}:8080", h2.v4()),
+        far.clone(),
+        format!("{}:80", allowed.ip()),
+        format!("{}:80", app.ip()),
+    ];
+    let pool = Vec::from_iter(servers.iter().enumerate().map(|(number, to)| {
+        lab.wait(&format!("{to} answers"), 20, || super::reaches(&app, to));
+        let connection = app.spawn_tool(&h1, &format!("pool-{number}"), &["hold", to]);
+        wait_for_answers(&lab, &connection);
+        connection
+    }));
+
+    h2.weft(&["policy", "watch", "default"]).ok();
+    let suggest = || h2.weft(&["policy", "suggest", "default"]).ok();
+    let suggests = |servers: &[&str]| {
+        let mut wanted = Vec::from_iter(servers.iter().map(|to| format!("allow app {to}")));
+        wanted.sort_unstable();
+        let is_exact = lab.becomes_true(20, || {
+            let output = suggest();
+            let mut rules = super::suggested_rules(&output);
+            rules.sort_unstable();
+            rules == wanted
+        });
+        assert!(is_exact, "{}", suggest());
+    };
+    suggests(&["db:80", "near:80", "cache:80", "blog:80", &far]);
+    // A connection can also lose its rule.
+    h1.weft(&["policy", "rm", "app", "allowed:80"]).ok();
+    suggests(&[
+        "db:80",
+        "near:80",
+        "cache:80",
+        "blog:80",
+        &far,
+        "allowed:80",
+    ]);
+
+    let policy = format!("{}\nenforce default\n", suggest());
+    h2.weft_with(&["policy", "apply", "-"], policy.as_bytes())
+        .ok();
+    lab.wait("other connections are refused", 20, || {
+        !super::reaches(&near, &format!("{}:80", app.ip()))
+    });
+    for connection in &pool {
+        wait_for_answers(&lab, connection);
     }
 }
