@@ -109,7 +109,7 @@ impl Index {
         &self,
         view: &'a View,
         name: &str,
-    ) -> impl Iterator<Item = &'a Endpoint> {
+    ) -> impl Iterator<Item = &'a Endpoint> + Clone {
         let hash = self.hash.hash_one(name);
         let first = self.containers.partition_point(|(other, _)| *other < hash);
         let alike = self.containers[first..].iter();

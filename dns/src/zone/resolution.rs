@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use weft_model::objects::{Endpoint, Service};
+use weft_model::objects::{Binding, Endpoint, Service};
 use weft_model::view::View;
 use weft_model::{EndpointId, ServiceName};
 
@@ -198,7 +198,7 @@ impl Zone {
             return Some(Target::NameServer);
         }
 
-        if let Some(service) = self.service(name) {
+        if let Some(service) = self.service_for(client_kind, name) {
             let internal = self.internal_backends(client_kind, service);
             if !internal.is_empty() {
                 return Some(Target::Endpoints(internal));
@@ -230,6 +230,22 @@ impl Zone {
         self.view.service(name).map(Arc::as_ref)
     }
 
+    /// Returns the service with this name, unless it is bound to another application than the one
+    /// that has the name in the client's networks.
+    fn service_for(&self, client_kind: &ClientKind, name: &str) -> Option<&Service> {
+        let service = self.service(name)?;
+        let binding = match &service.spec.binding {
+            Some(Binding::Network(network)) if client_kind.sees(network) => return Some(service),
+            Some(binding) if !matches!(client_kind, ClientKind::Host) => binding,
+            _ => return Some(service),
+        };
+
+        let named = self.index.named(&self.view, name);
+        let mut near = named.filter(|e| client_kind.sees(&e.network));
+        let has_own = near.clone().any(|e| e.project().is_none());
+        (!has_own || near.any(|e| binding.includes(e))).then_some(service)
+    }
+
     /// Containers of a name that new connections should go to.
     fn preferred(&self, client_kind: &ClientKind, name: &str) -> Vec<&Endpoint> {
         let visible = self.index.visible(&self.view, client_kind, name);
@@ -243,7 +259,7 @@ impl Zone {
     }
 
     pub(super) fn all_endpoints(&self, client_kind: &ClientKind, name: &str) -> Vec<&Endpoint> {
-        let mut endpoints = match self.service(name) {
+        let mut endpoints = match self.service_for(client_kind, name) {
             Some(service) => self.view.selected(service),
             None => self.index.visible(&self.view, client_kind, name).collect(),
         };
@@ -252,7 +268,7 @@ impl Zone {
     }
 
     pub(super) fn nearest(&self, client_kind: &ClientKind, name: &str) -> Vec<&Endpoint> {
-        let mut ready = match self.service(name) {
+        let mut ready = match self.service_for(client_kind, name) {
             Some(service) => match self.internal_backends(client_kind, service) {
                 internal if internal.is_empty() => self.view.backends(service),
                 internal => internal,

@@ -2,7 +2,7 @@
 //! project. Anything else may have such a name, such as a managed database that replaces the
 //! file's `db` in production.
 
-use weft_model::objects::{Endpoint, PROJECT_LABEL, ProjectService, Service, query_name};
+use weft_model::objects::{Binding, Endpoint, PROJECT_LABEL, ProjectService, Service, query_name};
 
 use super::project::is_called;
 use super::{ClientKind, Interfaces, Project, Target, Zone};
@@ -45,9 +45,16 @@ impl Zone {
         if let Some(only) = service.spec.selector.get(PROJECT_LABEL) {
             return *only != project.name;
         }
+        if let Some(Binding::Project(only)) = &service.spec.binding {
+            return *only != project.name;
+        }
         let backends = self.view.selected(service);
         if !backends.is_empty() {
             return backends.iter().any(|e| is_of_other(project, e));
+        }
+
+        if matches!(service.spec.binding, Some(Binding::Network(_))) {
+            return false;
         }
 
         // A client keeps the virtual IP, also when another project's stopped container starts.

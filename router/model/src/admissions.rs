@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use crate::explain::own_project;
 use crate::objects::{ALLOW_FROM_LABEL, Endpoint, Rule, Selector, Service, Span};
 use crate::outside::named_addresses;
+use crate::rule_advice::within_project;
 use crate::view::View;
 
 /// Clients that may connect to a container, and the container's ports.
@@ -23,7 +25,7 @@ impl From<&Rule> for Admission {
         Self {
             from: rule.from.clone(),
             ports: rule.to.ports,
-            rule: rule.to_string(),
+            rule: rule.shown().to_string(),
         }
     }
 }
@@ -144,8 +146,15 @@ pub fn declared_clients(to: &Endpoint) -> &[(Selector, Option<Span>)] {
     &to.declaration().clients
 }
 
+/// Returns the meaning of a client in a container's label. A bare name means the container's own
+/// project, if that has the name.
+pub fn meant_client(view: &View, to: &Endpoint, client: &Selector) -> Selector {
+    within_project(client.clone(), own_project(view, to, client))
+}
+
 fn declared(view: &View, to: &Endpoint) -> impl Iterator<Item = Admission> {
-    let clients = declared_clients(to).iter().cloned();
+    let clients = declared_clients(to).iter();
+    let clients = clients.map(|(from, ports)| (meant_client(view, to, from), *ports));
     clients.map(|(from, ports)| Admission {
         from: if is_limited(view, to) {
             Selector::All([from, Selector::Unrestricted].into())

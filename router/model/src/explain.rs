@@ -14,7 +14,8 @@ use crate::reach::{
 };
 use crate::routing::Routing;
 use crate::rule_advice::{
-    Objection, allowing, in_common_project, objection, selector_of, within_project,
+    Objection, allowing, for_all_namesakes, in_common_project, objection, selector_of,
+    within_project,
 };
 use crate::shared_names::SharedName;
 use crate::view::View;
@@ -131,6 +132,7 @@ impl ExplainError {
 
 /// Checks each client against each destination and port, up to the first refusal.
 pub fn explain(view: &View, facts: &Facts, question: &Rule) -> Result<Explanation, ExplainError> {
+    let question = &question.with_ends(question.ends().map(|end| end.clone().without_star()));
     let clients = view.containers_of(&question.from);
     if clients.is_empty() {
         return Err(ExplainError::unmatched(view, question, &question.from));
@@ -333,6 +335,7 @@ fn refused(
     }
     rule.from = in_common_project(view, rule.from);
     rule.to.at = in_common_project(view, rule.to.at);
+    let rule = rule.with_ends(rule.ends().map(|end| for_all_namesakes(view, end)));
     let is_overlay_address =
         matches!(rule.to.at, Selector::Outside(_)) && view.overlay_ip(attempt.to).is_some();
     let repair = if !needs_rule {

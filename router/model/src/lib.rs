@@ -6,6 +6,7 @@
 
 pub mod admissions;
 mod backoff;
+pub mod binding;
 pub mod carrier;
 pub mod checksum;
 pub mod claims;

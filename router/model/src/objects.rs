@@ -5,6 +5,7 @@
 //! New fields are appended to a value, because readers ignore the rest. An unknown version of a
 //! value, or an unknown variant of an enum, makes the object invisible, and so needs a [`Level`].
 
+mod binding;
 mod closed_ports;
 mod conflict;
 mod details;
@@ -37,6 +38,7 @@ mod write_error;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use binding::*;
 pub use closed_ports::*;
 pub use conflict::*;
 pub use details::*;

@@ -5,9 +5,10 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use crate::NodeName;
+use crate::binding::applications;
 use crate::claims;
 use crate::objects::{
-    BoundName, Domain, Endpoint, Guest, MAX_LABEL_PART, OpenPort, POD_NAMESPACE_LABEL,
+    Binding, BoundName, Domain, Endpoint, Guest, MAX_LABEL_PART, OpenPort, POD_NAMESPACE_LABEL,
     PROJECT_LABEL, Role, Rule, Selector, Servers, Service, Span, default_network,
 };
 use crate::outside::named_addresses;
@@ -196,10 +197,7 @@ pub fn notes(view: &View, rule: &Rule) -> Vec<String> {
 }
 
 fn note_if_pod_name(view: &View, selector: &Selector) -> Option<String> {
-    let Selector::Name(name) = selector else {
-        return None;
-    };
-
+    let (name, _) = Binding::in_selector(selector)?;
     let selected = view.containers_of(selector);
     let is_named = |e: &&Endpoint| e.is_pod() && e.called().as_str() == name.as_str();
     let pod = pod_selector(selected.into_iter().find(is_named)?)?;
@@ -317,7 +315,25 @@ pub fn selector_of(view: &View, container: &Endpoint) -> Selector {
         (shared, std::cmp::Reverse(name.to_string().len()))
     });
     let shared = shared.unwrap_or_else(|| Selector::Network(container.network.clone()));
-    within_project(shared, container.project())
+    match (container.project(), shared.bare_name()) {
+        (None, Some(name)) if is_ambiguous(view, name) => Binding::of(container).selector(name),
+        (project, _) => within_project(shared, project),
+    }
+}
+
+/// Whether several running applications have the name.
+fn is_ambiguous(view: &View, name: &BoundName) -> bool {
+    let all = view.containers_of(&Selector::Name(name.clone()));
+    let first = all.first().map(|first| Binding::of(first));
+    first.is_some_and(|first| !all.iter().all(|other| first.includes(other)))
+}
+
+/// Turns `web` into `*/web` if a command would refuse the bare name.
+pub(crate) fn for_all_namesakes(view: &View, end: &Selector) -> Selector {
+    match end.bare_name() {
+        Some(name) if applications(view, name).len() > 1 => Selector::Everywhere(name.clone()),
+        _ => end.clone(),
+    }
 }
 
 /// Selects the backends of a service.

@@ -1,8 +1,9 @@
 //! Converts recorded rules between bare names and names such as `shop/web`. 0.6.0 records the
 //! project only while the name also selects containers outside of it.
 
-use crate::objects::{Rule, Selector, UnmatchedRow};
-use crate::rule_advice::{common_project, within_project};
+use crate::binding::applications;
+use crate::objects::{Binding, Rule, Selector, UnmatchedRow};
+use crate::rule_advice::{common_project, for_all_namesakes, within_project};
 use crate::shared_names::SharedName;
 use crate::view::View;
 
@@ -15,6 +16,41 @@ pub fn qualify(view: &View, row: &mut UnmatchedRow) {
             *end = within_project(end.clone(), common_project(&containers));
         }
     }
+}
+
+/// Returns the forms in which a stored rule can have the bare names of a row.
+pub fn bound_forms(row: &UnmatchedRow) -> Vec<Rule> {
+    let forms = |end: &Selector| {
+        let networks = row.networks.iter().cloned().map(Binding::Network);
+        let bindings = networks.chain([Binding::Unbound]);
+        let bound = bindings.filter_map(|binding| Some(binding.selector(end.bare_name()?)));
+        bound.chain([end.clone()]).collect::<Vec<_>>()
+    };
+
+    let mut rules = Vec::new();
+    for from in forms(&row.rule.from) {
+        for at in forms(&row.rule.to.at) {
+            rules.push(row.rule.with_ends([from.clone(), at]));
+        }
+    }
+    rules
+}
+
+/// Replaces each bare name that a command would refuse, because several applications have it.
+pub fn disambiguate(view: &View, row: &mut UnmatchedRow) {
+    let ends = row.rule.ends().map(|end| {
+        let Some(name) = end.bare_name() else {
+            return end.clone();
+        };
+        let all = applications(view, name);
+        let is_of_row =
+            |one: &&Binding| matches!(one, Binding::Network(own) if row.networks.contains(own));
+        match all.iter().filter(is_of_row).collect::<Vec<_>>()[..] {
+            [only] if all.len() > 1 => only.selector(name),
+            _ => for_all_namesakes(view, end),
+        }
+    });
+    row.rule = row.rule.with_ends(ends);
 }
 
 /// Returns the rules with bare names that a rule with projects supersedes as a suggestion.

@@ -18,6 +18,7 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
+use crate::binding::NewBinding;
 use crate::carrier::{Carrier, VxlanPeer, VxlanView, Why};
 use crate::objects::{ClosedPorts, PolicyMode, services_of_containers, unrecorded_services};
 use crate::objects::{Endpoint, ManualName, Member, NetworkView, Rule, Service};
@@ -105,6 +106,8 @@ pub struct View {
     pub networks: Vec<NetworkView>,
     /// Policy rules in order.
     pub rules: Vec<Rule>,
+    /// Bindings that `services` and `rules` have already, but that no host has stored yet.
+    pub unstored_bindings: Vec<NewBinding>,
     /// Keys of WireGuard devices that no host may serve.
     pub revoked_keys: BTreeSet<PublicKey>,
     /// Last writer of each rule, also of a removed one, and of each network's settings, by kind and
@@ -211,6 +214,7 @@ impl View {
             names: Vec::new(),
             networks: Vec::new(),
             rules: Vec::new(),
+            unstored_bindings: Vec::new(),
             revoked_keys: BTreeSet::new(),
             policy_writers: BTreeMap::new(),
             advertised: BTreeMap::new(),

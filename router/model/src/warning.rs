@@ -198,7 +198,7 @@ impl Named {
             Object::MoreAddresses(more) => Named::Name(more.name.clone()),
             Object::Network(network) => Named::Network(network.name.clone()),
             Object::NetworkExtras(extras) => Named::Network(extras.name.clone()),
-            Object::Rule(rule) => Named::Rule(rule.to_string()),
+            Object::Rule(rule) => Named::Rule(rule.shown().to_string()),
             _ => return None,
         })
     }

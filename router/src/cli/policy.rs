@@ -74,7 +74,8 @@ pub(crate) struct ApplyArgs {
 #[command(after_help = "\
 FROM and TO select containers by name (of a container or a service), by label (tier=web), or by \
 network (network=blue). Commas
-join conditions that must all hold. TO may also be:
+join conditions that must all hold. A bare name means the one project or network that has it, or
+else the first that gets it; */web means all. TO may also be:
   api.example.com    a name outside of the cluster
   *.example.com      all names below one, at any depth
   203.0.113.0/24     addresses outside of the cluster
@@ -243,7 +244,7 @@ pub(super) fn changes(now: PolicyFile, wanted: PolicyFile) -> Vec<PolicyChange> 
 fn apply(args: &ApplyArgs, client: &Client) -> anyhow::Result<()> {
     let text = read_input(&args.file)?;
     let wanted = PolicyFile::parse(&text);
-    let wanted = wanted.with_context(|| args.file.display().to_string())?;
+    let mut wanted = wanted.with_context(|| args.file.display().to_string())?;
 
     let policy: PolicyView = client.get(&routes::POLICY)?;
     for ModeSpec { network, .. } in &wanted.modes {
@@ -254,7 +255,9 @@ fn apply(args: &ApplyArgs, client: &Client) -> anyhow::Result<()> {
         eprintln!("weft: note: {note}");
     }
 
-    let changes = changes(PolicyFile::of(policy.clone()), wanted);
+    let now = PolicyFile::of(policy.clone());
+    wanted.rules = now.with_bindings(&wanted.rules)?;
+    let changes = changes(now, wanted);
     note_weakening(&policy, &changes);
     warn_of(submit(&changes, args.dry_run, client)?);
 

@@ -7,13 +7,14 @@ use weft_client::{Client, routes};
 use weft_host::external::missing_version;
 use weft_model::control::Warning;
 use weft_model::objects::{
-    ALLOW_FROM_LABEL, Check, Choice, ConnectionReport, ContainerPorts, Endpoint, EndpointRow,
-    HealthCheck, LIMIT_MULTICAST_LABEL, Labels, Limits, NodeRow, PUBLISH_LABEL, Published,
-    QualifiedName, Scheduling, ServicePort, ServiceRow, ServiceSpec, Span, WhenUnready, publish_at,
-    write_container_ports,
+    ALLOW_FROM_LABEL, Binding, Check, Choice, ConnectionReport, ContainerPorts, Endpoint,
+    EndpointRow, HealthCheck, LIMIT_MULTICAST_LABEL, Labels, Limits, NodeRow, PUBLISH_LABEL,
+    Published, QualifiedName, Scheduling, ServicePort, ServiceRow, ServiceSpec, Span, WhenUnready,
+    publish_at, write_container_ports,
 };
-use weft_model::{NodeId, command};
+use weft_model::{NodeId, ServiceName, command};
 
+use super::service_args::Select;
 use super::{ChoiceArgs, EndpointArgs, HealthArgs, ServiceArgs, ServiceUpdateArgs, label_file};
 
 impl HealthArgs {
@@ -109,9 +110,11 @@ pub(crate) fn created(args: &ServiceArgs) -> anyhow::Result<ServiceSpec> {
     }
     publish(&mut ports, &args.publish)?;
     let health = health(None, &args.health)?;
+    let (selector, binding) = backend_selector(&args.name, &args.select)?;
 
     Ok(ServiceSpec {
-        selector: backend_selector(&args.select)?,
+        selector,
+        binding,
         description: args.description.clone(),
         when_unready: when_unready(&args.health, health.is_some())?,
         health,
@@ -172,7 +175,7 @@ pub(crate) fn updated(
     }
 
     if args.no_select || !args.select.is_empty() {
-        next.selector = backend_selector(&args.select)?;
+        (next.selector, next.binding) = backend_selector(&next.name, &args.select)?;
     }
 
     next.health = if args.no_health {
@@ -393,7 +396,32 @@ pub(crate) fn labels(endpoint: &EndpointArgs) -> anyhow::Result<BTreeMap<String,
     Ok(labels)
 }
 
-fn backend_selector(values: &[Labels]) -> anyhow::Result<Labels> {
+/// Returns the selector and the binding for the values of `--select`.
+fn backend_selector(
+    service: &ServiceName,
+    values: &[Select],
+) -> anyhow::Result<(Labels, Option<Binding>)> {
+    let mut labels = Vec::new();
+    for value in values {
+        match value {
+            Select::Labels(given) => labels.push(given.clone()),
+            Select::Name(name, binding) if name == service && values.len() == 1 => {
+                return Ok((Labels::new(), Some(binding.clone())));
+            }
+            Select::Name(name, binding) => bail!(
+                "--select {} works only for a service called {name}, and without another \
+                 --select; use a label instead",
+                binding.word(name).unwrap_or_default()
+            ),
+        }
+    }
+    Ok((
+        label_selector(&labels)?,
+        values.is_empty().then_some(Binding::Unbound),
+    ))
+}
+
+fn label_selector(values: &[Labels]) -> anyhow::Result<Labels> {
     let mut names = values.iter().filter_map(QualifiedName::in_labels);
     if let Some(first) = names.next()
         && let Some(other) = names.find(|other| *other != first)

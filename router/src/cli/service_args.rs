@@ -6,8 +6,8 @@ use clap::{Args, Subcommand};
 use ipnet::IpNet;
 use weft_host::config::typed::{self, TimeError};
 use weft_model::objects::{
-    Check, ContainerPorts, Labels, MAX_WEIGHT, Prefer, Published, QualifiedName, Scheduler,
-    ServicePort, WhenUnready, parse_ports, parse_slow_start,
+    Binding, Check, ContainerPorts, Labels, MAX_WEIGHT, Prefer, Published, QualifiedName,
+    Scheduler, ServicePort, WhenUnready, parse_ports, parse_slow_start,
 };
 use weft_model::{Label, NameError, ServiceName};
 
@@ -43,7 +43,8 @@ pub(crate) enum ServiceCommand {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Backends are all live endpoints named like the service, or those that --select names.
+Backends are the live endpoints named like the service, or those that --select names. The name
+means the one project or network that has it, or else the first that gets it.
 
 Examples:
   weft service create web --port 80                          the name web and one address for all \
@@ -53,6 +54,8 @@ Examples:
   weft service create resolver --port 53/udp --port 53 --publish 192.0.2.1:53:53/udp
   weft service create sip --port 10000-20000/udp --publish 10000-20000:10000-20000/udp
   weft service create shop --port 80 --select shop/web       only web of the Compose project shop
+  weft service create db --port 5432 --select db,network=prod    only db of the network prod
+  weft service create web --port 80 --select '*/web'         web of all projects and networks
   weft service create api --port 443 --select tier=front --select ring=2
   weft service create web --port 80 --health http:/ready     only backends that answer there get \
                                                              connections
@@ -91,7 +94,7 @@ pub(crate) struct ServiceArgs {
     pub(crate) publish_from: Vec<IpNet>,
     /// Use the endpoints with this label, or this service of a Compose file (may be repeated)
     #[arg(long = "select", value_name = "K=V|PROJECT/NAME", value_parser = parse_select)]
-    pub(crate) select: Vec<Labels>,
+    pub(crate) select: Vec<Select>,
     #[command(flatten)]
     pub(crate) health: HealthArgs,
     #[command(flatten)]
@@ -205,7 +208,7 @@ pub(crate) struct ServiceUpdateArgs {
     pub(crate) no_publish_from: bool,
     /// Replaces all labels that select backends
     #[arg(long = "select", value_name = "K=V|PROJECT/NAME", value_parser = parse_select)]
-    pub(crate) select: Vec<Labels>,
+    pub(crate) select: Vec<Select>,
     /// Select backends by name again
     #[arg(long, conflicts_with = "select")]
     pub(crate) no_select: bool,
@@ -318,14 +321,24 @@ fn parse_new_name(text: &str) -> anyhow::Result<ServiceName> {
     Ok(text.parse()?)
 }
 
-/// Returns the labels that a value of `--select` stands for.
-fn parse_select(text: &str) -> anyhow::Result<Labels> {
+/// A value of `--select`.
+#[derive(Clone, Debug)]
+pub(crate) enum Select {
+    Labels(Labels),
+    /// The service's own name, in one application or in all.
+    Name(ServiceName, Binding),
+}
+
+fn parse_select(text: &str) -> anyhow::Result<Select> {
+    if let Some((name, binding)) = Binding::from_word(text) {
+        return Ok(Select::Name(name.parse()?, binding));
+    }
     if text.contains('=') {
-        return Ok([parse_pair(text)?].into());
+        return Ok(Select::Labels([parse_pair(text)?].into()));
     }
     anyhow::ensure!(
         text.contains('/'),
         "write a label as KEY=VALUE, or a name as PROJECT/NAME"
     );
-    Ok(text.parse::<QualifiedName>()?.labels())
+    Ok(Select::Labels(text.parse::<QualifiedName>()?.labels()))
 }

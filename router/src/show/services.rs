@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use weft_model::objects::{
-    BackendRow, Choice, Condition, Connections, Drained, DrainedRow, HealthCheck, Prefer,
+    BackendRow, Binding, Choice, Condition, Connections, Drained, DrainedRow, HealthCheck, Prefer,
     QualifiedName, Scheduler, ServiceRow, Span, WhenUnready,
 };
 
@@ -195,8 +195,12 @@ fn beginning(text: &str) -> String {
 
 /// `weft service inspect`, `create` and `update`.
 pub(crate) fn service(row: &ServiceRow) -> String {
-    let selector = if row.spec.selector.is_empty() {
-        format!("endpoints named {}", row.spec.name)
+    let selector = if let Some(binding) = row.spec.binding_in_force() {
+        let name = &row.spec.name;
+        match binding {
+            Binding::All => format!("endpoints named {name}, in {binding} (*/{name})"),
+            _ => format!("endpoints named {name}, in {binding}"),
+        }
     } else if QualifiedName::in_labels(&row.spec.selector).is_some() {
         format!(
             "containers of the Compose service {}",

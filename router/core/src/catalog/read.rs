@@ -503,6 +503,11 @@ impl Catalog {
         decode(self.stored(writer, &(kind, key.to_vec()))?).map(|(object, _)| object.clone())
     }
 
+    /// The last writer of a cluster-wide object.
+    pub(crate) fn writer_of(&self, kind: Kind, key: &[u8]) -> Option<NodeId> {
+        Some(self.winner(&(kind, key.to_vec()))?.writer())
+    }
+
     /// The cluster-wide object in force.
     pub fn shared_object(&self, kind: Kind, key: &[u8]) -> Option<Object> {
         decode(self.winner(&(kind, key.to_vec()))?).map(|(object, _)| object.clone())

@@ -104,7 +104,7 @@ impl Catalog {
         }
 
         let companion = (Kind::SERVICE_EXTRAS, key.clone());
-        if service.spec.publish_from.is_none() {
+        if service.spec.publish_from.is_none() && service.spec.binding.is_none() {
             let written = self.put(&object, identity, wall)?;
             return Ok(written.and(self.write(&companion, Some(&extras), 0, identity, wall)?));
         }

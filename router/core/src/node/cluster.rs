@@ -276,6 +276,7 @@ impl Cluster {
             files: replica.catalog.files(&members),
             networks: self.occupancy.networks(replica, space),
             rules: replica.catalog.rules(),
+            unstored_bindings: Vec::new(),
             revoked_keys: replica.catalog.revoked_keys(),
             policy_writers: replica.catalog.policy_writers(),
             advertised: view::advertised(replica),
@@ -292,6 +293,7 @@ impl Cluster {
             selection: Selection::stored(),
         };
         view.mark_spares();
+        view.bind_names();
         view.derive_ports();
         view
     }

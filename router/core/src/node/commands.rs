@@ -1,6 +1,7 @@
 //! The rules for commands of users and programs. These modules check a command and prepare its
 //! records.
 
+pub(super) mod bindings;
 pub(super) mod endpoints;
 pub(super) mod invitations;
 pub(super) mod names;
@@ -42,6 +43,7 @@ pub(super) fn check_rights(command: &Command, rights: Rights) -> Result<(), Comm
         | Command::RemoveNetwork(_)
         | Command::ChangePolicy(_)
         | Command::CheckPolicy(_)
+        | Command::StoreBindings { .. }
         | Command::Rehearse(..)
         | Command::RevokeKey(_)
         | Command::SetMulticast(..) => (

@@ -15,6 +15,7 @@ use crate::store::Batch;
 use crate::sync::Past;
 use crate::token::Token;
 use crate::vm::VmGeneration;
+use weft_model::binding::NewBinding;
 use weft_model::carrier::EspState;
 use weft_model::control::TokenRequest;
 use weft_model::in_use::InUse;
@@ -386,6 +387,12 @@ pub enum Command {
     ChangePolicy(Vec<PolicyChange>),
     /// Only check that they can be made.
     CheckPolicy(Vec<PolicyChange>),
+    /// Store these bindings in the services and rules that are still unbound.
+    StoreBindings {
+        bindings: Vec<NewBinding>,
+        /// Leave out the objects that another node has written last.
+        only_own: bool,
+    },
     /// Only check a change of a network, a service, a name or the policy, as if the earlier
     /// changes of this rehearsal had been made.
     Rehearse(Rehearsal, Box<Command>),

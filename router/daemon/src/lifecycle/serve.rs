@@ -236,6 +236,7 @@ fn spawn_cluster_tasks(
         daemon.confinement.clone(),
     ));
     tasks.spawn(declared::watch(daemon.services()));
+    tasks.spawn(weft_host::policy::bindings::watch(daemon.core.clone()));
     tasks.spawn(weft_host::attach::labels::watch(
         daemon.attacher(),
         daemon.labels.clone(),

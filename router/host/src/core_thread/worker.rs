@@ -119,7 +119,7 @@ fn object_state(view: &View, warning: &ClusterWarning) -> Option<String> {
         Named::Rule(rule) => {
             // The two rules differ only in having - for _, and either can be in force.
             let plain = |text: &str| text.replace('_', "-");
-            let mut rules = view.rules.iter().map(ToString::to_string);
+            let mut rules = view.rules.iter().map(|rule| rule.shown().to_string());
             rules.find(|other| plain(other) == plain(rule))
         }
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use weft_core::node::Command;
 use weft_model::admissions::is_limited;
+use weft_model::binding::bind_rules;
 use weft_model::diagnostics::Question;
 use weft_model::explain::{self, Facts};
 use weft_model::labels::Selected;
@@ -16,11 +17,12 @@ use weft_model::objects::{
     PolicyChanges, PolicyMode, PolicyView, Rule, RuleRow, Selector, Suggestions, UnmatchedRow,
 };
 use weft_model::rule_advice::{is_in_cluster, notes, objection};
-use weft_model::suggestions::{qualify, superseded_by};
+use weft_model::suggestions::{bound_forms, disambiguate, qualify, superseded_by};
 use weft_model::text::clean;
 use weft_model::view::{View, node_name};
 use weft_model::{ErrorKind, NodeId};
 
+use super::bindings::stored_view;
 use super::routes;
 use crate::containers::Containers;
 use crate::core_thread::Core;
@@ -67,7 +69,10 @@ impl Policy {
     }
 
     /// Returns the rows of the new rules when this host's kernel applies them.
-    pub async fn change_policy(self, request: PolicyChanges) -> Result<Vec<RuleRow>, ApiError> {
+    pub async fn change_policy(self, mut request: PolicyChanges) -> Result<Vec<RuleRow>, ApiError> {
+        let stored = stored_view(&self.core).await?;
+        request.changes = bind_rules(&stored, &request.changes).map_err(ApiError::invalid)?;
+
         let rules = request.changes.iter().filter_map(|change| match change {
             PolicyChange::Allow(rule) => Some(rule),
             _ => None,
@@ -75,7 +80,7 @@ impl Policy {
         let labels = rules.flat_map(Selected::by_rule).collect();
         self.containers.request_labels(&self.core, labels).await?;
 
-        let view = self.core.current_view()?;
+        let view = stored_view(&self.core).await?;
         let mut rows = Vec::new();
         for change in &request.changes {
             let PolicyChange::Allow(rule) = change else {
@@ -160,14 +165,19 @@ impl Policy {
         let superseded = |rule: &Rule| superseded_by(&view, rule);
         let by_rows: BTreeSet<Rule> = rules.keys().flat_map(superseded).collect();
         let by_rules: Vec<Rule> = view.rules.iter().flat_map(superseded).collect();
-        rules.retain(|rule, _| {
+        rules.retain(|rule, row| {
             let has_same_ends = |bare: &&Rule| bare.from == rule.from && bare.to.at == rule.to.at;
             let mut known = view
                 .rules
                 .iter()
                 .chain(by_rules.iter().filter(has_same_ends));
-            !by_rows.contains(rule) && !known.any(|known| includes(known, rule))
+            let forms = bound_forms(row);
+            !by_rows.contains(rule)
+                && !known.any(|known| forms.iter().any(|form| includes(known, form)))
         });
+        for row in rules.values_mut() {
+            disambiguate(&view, row);
+        }
         Ok(Suggestions {
             rules: rules.into_values().collect(),
             silent: answers.silent,
@@ -282,7 +292,7 @@ fn row(view: &View, rule: &Rule) -> RuleRow {
         servers: view.containers_of(&rule.to.at).len(),
         warning: objection(view, rule).map(|objection| objection.to_string()),
         notes: Vec::new(),
-        rule: rule.clone(),
+        rule: rule.shown(),
     }
 }
 
@@ -295,7 +305,7 @@ fn new_row(view: &View, rule: &Rule, changes: &[PolicyChange]) -> RuleRow {
         .filter(|other| has_underscore(other) != has_underscore(rule));
     let replaced = others.filter(|other| other.from == rule.from && other.key() == rule.key());
     let unasked = replaced.filter(|&other| !changes.contains(&PolicyChange::Remove(other.clone())));
-    notes.extend(unasked.map(|other| format!("it replaces the rule \"{other}\"")));
+    notes.extend(unasked.map(|other| format!("it replaces the rule \"{}\"", other.shown())));
     RuleRow {
         notes,
         ..row(view, rule)

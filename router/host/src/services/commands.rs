@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use weft_core::node::{Command, Rehearsal, Reply};
 use weft_model::Label;
+use weft_model::binding::{bind_rules, bind_service};
 use weft_model::in_use::InUse;
 use weft_model::objects::{
     BoundName, MulticastSpec, NameRow, NameSpec, NetworkRow, NetworkSpec, Service, ServiceSpec,
@@ -13,26 +14,33 @@ use weft_model::objects::{
 use super::Services;
 use super::objects::{Change, Refusal};
 use crate::error::{ApiError, unexpected};
+use crate::policy::bindings::stored_view;
 use crate::rows;
 
 impl Services {
     pub async fn create_service(&self, spec: ServiceSpec) -> Result<Service, ApiError> {
-        self.publisher.admit_service(&spec).await?;
-        self.request_labels(&spec).await?;
+        let spec = self.prepare_service(spec).await?;
         let reply = self.core.command(Command::CreateService(spec)).await?;
         self.finish_service(reply).await
     }
 
     pub async fn update_service(&self, spec: ServiceSpec) -> Result<Service, ApiError> {
-        self.publisher.admit_service(&spec).await?;
-        self.request_labels(&spec).await?;
+        let spec = self.prepare_service(spec).await?;
         let reply = self.core.command(Command::UpdateService(spec)).await?;
         self.finish_service(reply).await
     }
 
-    async fn request_labels(&self, spec: &ServiceSpec) -> Result<(), ApiError> {
+    /// Binds the name of a new or changed service, checks its ports on this host, and requests the
+    /// labels that it selects.
+    async fn prepare_service(&self, spec: ServiceSpec) -> Result<ServiceSpec, ApiError> {
+        let spec = bind_service(&*self.core.current_view()?, spec).map_err(ApiError::invalid)?;
+        self.publisher.admit_service(&spec).await?;
+
         let selectors = [spec.selector.clone()].into();
-        self.containers.request_labels(&self.core, selectors).await
+        self.containers
+            .request_labels(&self.core, selectors)
+            .await?;
+        Ok(spec)
     }
 
     /// Checks changes in their order, and makes none. Returns the first that would be refused.
@@ -51,19 +59,23 @@ impl Services {
     }
 
     async fn rehearse_one(&self, before: Rehearsal, change: Change) -> Result<Rehearsal, ApiError> {
-        if let Change::CreateService(spec) | Change::UpdateService(spec) = &change {
-            self.publisher.admit_service(spec).await?;
-        }
         let command = Box::new(match change {
             Change::CreateNetwork(spec) => Command::CreateNetwork(spec, self.in_use(&[]).await?),
             Change::RemoveNetwork(name) => Command::RemoveNetwork(name),
             Change::SetMulticast(spec) => Command::SetMulticast(spec.network, spec.multicast),
-            Change::CreateService(spec) => Command::CreateService(spec),
-            Change::UpdateService(spec) => Command::UpdateService(spec),
+            Change::CreateService(spec) => {
+                Command::CreateService(self.prepare_service(spec).await?)
+            }
+            Change::UpdateService(spec) => {
+                Command::UpdateService(self.prepare_service(spec).await?)
+            }
             Change::RemoveService(name) => Command::RemoveService(name),
             Change::AddName(spec) => Command::AddName(spec),
             Change::RemoveName(spec) => Command::RemoveName(spec.name, Some(spec.ip)),
-            Change::Policy(changes) => Command::ChangePolicy(changes),
+            Change::Policy(changes) => {
+                let view = stored_view(&self.core).await?;
+                Command::ChangePolicy(bind_rules(&view, &changes).map_err(ApiError::invalid)?)
+            }
         });
 
         match self

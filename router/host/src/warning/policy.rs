@@ -3,7 +3,8 @@
 use std::fmt;
 
 use serde::Serialize;
-use weft_model::admissions::{declared_clients, is_limited};
+use weft_model::admissions::{declared_clients, is_limited, meant_client};
+use weft_model::binding::left_out;
 use weft_model::control::SubjectKind;
 use weft_model::objects::Endpoint;
 use weft_model::rule_advice::objection;
@@ -35,6 +36,15 @@ pub enum PolicyWarning {
     },
     /// Docker's name server can't be blocked in a container.
     LookupsUnrestricted { container: Label, why: String },
+    /// Another application has the name that a service or rule is bound to.
+    NameBound {
+        name: String,
+        bound_to: String,
+        other: String,
+        /// Command that extends a service to all applications. `None` for rules.
+        #[serde(skip)]
+        extend: Option<ShellCommand>,
+    },
 }
 
 /// Returns the warnings that follow from the view.
@@ -44,11 +54,21 @@ pub(crate) fn of_view(view: &View) -> Vec<PolicyWarning> {
     let useless = view.rules.iter().filter_map(|rule| {
         Some(PolicyWarning::RuleUseless {
             why: objection(view, rule)?.to_string(),
-            rule: rule.to_string(),
-            remove: rule.command("rm"),
+            rule: rule.shown().to_string(),
+            remove: rule.shown().command("rm"),
         })
     });
     all.extend(useless.take(MAX_LISTED));
+
+    let bound = left_out(view)
+        .into_iter()
+        .map(|one| PolicyWarning::NameBound {
+            name: one.name.to_string(),
+            bound_to: one.bound_to.to_string(),
+            other: one.other.to_string(),
+            extend: one.extend,
+        });
+    all.extend(bound.take(MAX_LISTED));
 
     let own = view
         .endpoints
@@ -62,7 +82,7 @@ fn limited(view: &View, container: &Endpoint) -> Option<PolicyWarning> {
     let declared = declared_clients(container);
     let mut clients = declared
         .iter()
-        .flat_map(|(from, _)| view.containers_of(from));
+        .flat_map(|(from, _)| view.containers_of(&meant_client(view, container, from)));
     let client = clients.find(|client| view.closed_network(client.ip).is_some())?;
     Some(PolicyWarning::DeclarationLimited {
         container: container.called(),
@@ -81,6 +101,7 @@ impl Classified for PolicyWarning {
                 Class::WARNING.about(SubjectKind::Container, container)
             }
             Self::RuleUseless { rule, .. } => Class::WARNING.about(SubjectKind::Rule, rule),
+            Self::NameBound { name, .. } => Class::NOTE.about(SubjectKind::Name, name),
         }
     }
 
@@ -101,6 +122,26 @@ impl fmt::Display for PolicyWarning {
                     "the rule \"{rule}\" never matches: {why}; to remove it: {remove}"
                 )
             }
+            Self::NameBound {
+                name,
+                bound_to,
+                other,
+                extend: Some(extend),
+            } => write!(
+                f,
+                "service {name} is bound to {bound_to}, so {name} of {other} is no backend; to use \
+                 all containers with the name: {extend}"
+            ),
+            Self::NameBound {
+                name,
+                bound_to,
+                other,
+                extend: None,
+            } => write!(
+                f,
+                "the rules for {name} are bound to {bound_to}, so none applies to {name} of \
+                 {other}; see: weft policy ls"
+            ),
             Self::DeclarationLimited { container, client } => write!(
                 f,
                 "weft.allow-from of {container} does not lift the restrictions of {client}, \

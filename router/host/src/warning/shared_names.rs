@@ -4,7 +4,7 @@
 use std::fmt;
 
 use serde::Serialize;
-use weft_model::admissions::declared_clients;
+use weft_model::admissions::{declared_clients, meant_client};
 use weft_model::control::SubjectKind;
 use weft_model::objects::{ALLOW_FROM_LABEL, SERVICE_LABEL};
 use weft_model::shared_names::SharedName;
@@ -38,7 +38,7 @@ pub fn of_view(view: &View) -> Vec<SharedNameNote> {
 
     for rule in &view.rules {
         for end in [&rule.from, &rule.to.at] {
-            let rule = rule.to_string();
+            let rule = rule.shown().to_string();
             note(UsedBy::Rule { rule }, SharedName::of_selector(view, end));
         }
     }
@@ -57,7 +57,7 @@ pub fn of_view(view: &View) -> Vec<SharedNameNote> {
             let container = own.called();
             note(
                 UsedBy::Declaration { container },
-                SharedName::of_selector(view, client),
+                SharedName::of_selector(view, &meant_client(view, own, client)),
             );
         }
     }

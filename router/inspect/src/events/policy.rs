@@ -36,6 +36,11 @@ fn event(now: &View, change: PolicyChange) -> EventKind {
     };
     let writer = now.policy_writers.get(&record);
 
+    let change = match change {
+        PolicyChange::Allow(rule) => PolicyChange::Allow(rule.shown()),
+        PolicyChange::Remove(rule) => PolicyChange::Remove(rule.shown()),
+        mode @ PolicyChange::Mode(_) => mode,
+    };
     EventKind::PolicyChanged {
         change: change.to_string(),
         host: writer.map_or("an unknown host".to_owned(), |id| {

@@ -7,8 +7,8 @@ use weft_host::address_owner::host_endpoint;
 use weft_model::diagnostics::{PathCheck, PathRole, Step};
 use weft_model::explain::{Attempt, Facts, bypass};
 use weft_model::objects::{
-    Endpoint, Liveness, Member, QualifiedName, Role, Service, ServicePort, ServiceSpec, Span,
-    write_host_ports,
+    Binding, Endpoint, Liveness, Member, QualifiedName, Role, Service, ServicePort, ServiceSpec,
+    Span, default_network, write_host_ports,
 };
 use weft_model::reach::{Closed, Open, Traffic, reach};
 use weft_model::view::{View, node_name};
@@ -521,12 +521,21 @@ fn nobody_behind(view: &View, service: &Service) -> Step {
     let name = service.spec.name.clone();
     let labels = service.spec.selector.iter();
     let run = match labels.len() {
-        0 => command!("weft run --name {}", name),
+        0 => match &service.spec.binding {
+            Some(Binding::Network(network)) if *network != default_network() => {
+                command!("weft run --network {} --name {}", network, name)
+            }
+            _ => command!("weft run --name {}", name),
+        },
         _ => labels.fold(command!("weft run"), |run, (key, value)| {
             run.option("--label", &format!("{key}={value}"))
         }),
     };
-    let repair = match QualifiedName::in_labels(&service.spec.selector) {
+    let of_project = match &service.spec.binding {
+        Some(Binding::Project(project)) => QualifiedName::new(project, name.as_str()),
+        _ => QualifiedName::in_labels(&service.spec.selector),
+    };
+    let repair = match of_project {
         Some(name) => format!("start {name}, in the project's directory: weft compose up -d"),
         None => run.args(["--", "COMMAND"]).to_string(),
     };

@@ -180,6 +180,26 @@ impl Rule {
         sha256(text.as_bytes())[..16].to_vec()
     }
 
+    /// Returns a stored rule as a user would type it: with `*/web` for a name that covers all
+    /// applications, and with a bare name for one that is not bound yet.
+    pub fn shown(&self) -> Self {
+        self.with_ends([self.from.shown(), self.to.at.shown()])
+    }
+
+    /// Returns its clients and its destination.
+    pub fn ends(&self) -> [&Selector; 2] {
+        [&self.from, &self.to.at]
+    }
+
+    /// Returns a rule with the same ports.
+    pub fn with_ends(&self, [from, at]: [Selector; 2]) -> Self {
+        let ports = self.to.ports;
+        Self {
+            from,
+            to: Servers { at, ports },
+        }
+    }
+
     /// Returns the command `weft policy VERB` for the rule, ready for a shell.
     pub fn command(&self, verb: &str) -> ShellCommand {
         command!("weft policy {} {} {}", verb, self.from, self.to)
@@ -283,6 +303,8 @@ mod tests {
             ),
             ("crawler", "@internet:80", "crawler @internet:80"),
             ("web", "@host/H2:5432", "web @host/h2:5432"),
+            ("*/Web", "*/db:53/udp", "*/web */db:53/udp"),
+            ("*/web,a=b", "db,weft.unbound=true:80", "web,a=b db:80"),
         ] {
             let rule = read(from, to).unwrap();
             assert_eq!(rule.to_string(), written);

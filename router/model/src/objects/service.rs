@@ -50,9 +50,9 @@ pub use span::Span;
 pub use stored::Birth;
 pub use stored::{ServiceExtras, ServiceRecord};
 
-use super::QualifiedName;
 use super::endpoint::{Endpoint, PROJECT_LABEL, Role};
 use super::health::Condition;
+use super::{Binding, QualifiedName};
 use crate::{EndpointId, Label, Proto, ServiceName};
 
 /// A service as configured by users.
@@ -65,6 +65,10 @@ pub struct ServiceSpec {
     /// Labels that backends must have. If empty, backends are selected by the service's name.
     #[serde(default)]
     pub selector: BTreeMap<String, String>,
+    /// The application whose containers it selects by name. A stored service without one selects
+    /// all. A new service without one gets bound, and an update without one leaves it unchanged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub binding: Option<Binding>,
     #[serde(default)]
     pub method: Method,
     /// Description for users. Like the optional fields below, an update without it leaves it
@@ -110,8 +114,18 @@ impl ServiceSpec {
         matches!(check, Some(Check::Http { .. } | Check::Grpc { .. }))
     }
 
+    /// Returns the binding of a stored service, if it selects its backends by name.
+    pub fn binding_in_force(&self) -> Option<&Binding> {
+        let binding = self.binding.as_ref().unwrap_or(&Binding::All);
+        self.selector.is_empty().then_some(binding)
+    }
+
     /// Returns its selector as the values of `--select`.
     pub fn selector_words(&self) -> Vec<String> {
+        if let Some(binding) = self.binding_in_force() {
+            return binding.word(&self.name).into_iter().collect();
+        }
+
         let name = QualifiedName::in_labels(&self.selector);
         let labels = self.selector.iter();
         let labels = labels.filter(|(key, _)| name.is_none() || !QualifiedName::has_label(key));
@@ -125,6 +139,7 @@ impl ServiceSpec {
             name,
             ports,
             selector: BTreeMap::new(),
+            binding: None,
             method: Method::default(),
             description: None,
             health: None,
@@ -270,8 +285,8 @@ impl Service {
         }
 
         let ServiceSpec { name, selector, .. } = &self.spec;
-        if selector.is_empty() {
-            return endpoint.names.contains(name);
+        if let Some(binding) = self.spec.binding_in_force() {
+            return endpoint.names.contains(name) && binding.includes(endpoint);
         }
         if let Some(vip) = self.spec.project_vip() {
             return vip.selects(endpoint);

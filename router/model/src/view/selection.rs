@@ -126,7 +126,7 @@ impl View {
         };
 
         let mut positions = match selector {
-            Selector::Name(name) => {
+            Selector::Name(name) | Selector::Everywhere(name) => {
                 let mut positions = index.named(name.as_str()).to_vec();
                 if is_dotted(name) {
                     let all = self.endpoints.iter().zip(0..);
@@ -147,7 +147,10 @@ impl View {
                 let first = all.first().map(|first| self.containers_of(first));
                 return first.into_iter().flatten().filter(is_selected).collect();
             }
-            Selector::Outside(_) | Selector::Internet | Selector::Host(_) => return Vec::new(),
+            Selector::Outside(_)
+            | Selector::Internet
+            | Selector::Host(_)
+            | Selector::Unbound(_) => return Vec::new(),
         };
 
         positions.sort_unstable();
@@ -186,7 +189,7 @@ impl View {
     pub fn selects(&self, selector: &Selector, endpoint: &Endpoint) -> bool {
         let endpoint = self.first_of(endpoint).unwrap_or(endpoint);
         let is_selected = match selector {
-            Selector::Name(name) => {
+            Selector::Name(name) | Selector::Everywhere(name) => {
                 let service = self.service(name.as_str());
                 endpoint.has_name(name.as_str())
                     || service.is_some_and(|service| service.selects(endpoint))
@@ -198,7 +201,10 @@ impl View {
             Selector::All(all) => all.iter().all(|one| self.selects(one, endpoint)),
             Selector::Domain(name) => self.has_domain(endpoint, name),
             Selector::Unrestricted => self.closed_network(endpoint.ip).is_none(),
-            Selector::Outside(_) | Selector::Internet | Selector::Host(_) => false,
+            Selector::Outside(_)
+            | Selector::Internet
+            | Selector::Host(_)
+            | Selector::Unbound(_) => false,
         };
         is_selected && endpoint.is_workload()
     }

@@ -108,6 +108,7 @@ pub(super) fn service_fields(spec: &ServiceSpec) -> Fields {
         method: _,
         ports,
         selector: _,
+        binding: _,
         description,
         health,
         choice,

@@ -198,6 +198,8 @@ fn service(object: &Entry) -> Result<ServiceSpec> {
     let spec = ServiceSpec {
         // Its default depends on the existing service.
         when_unready: given.when_unready,
+        // A request without `*/web` would be bound.
+        binding: given.binding.clone(),
         ..given.over(None)
     };
     at(object.line, spec.check())?;

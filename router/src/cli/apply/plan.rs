@@ -4,10 +4,10 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use weft_host::services::objects::Objects;
 use weft_model::objects::{
-    MAX_ADDRESSES, MulticastSpec, NameSpec, NetworkSpec, NetworkView, PolicyMode, Service,
+    Binding, MAX_ADDRESSES, MulticastSpec, NameSpec, NetworkSpec, NetworkView, PolicyMode, Service,
     ServiceSpec, WhenUnready, default_network,
 };
 use weft_model::{NetworkName, command};
@@ -76,7 +76,7 @@ impl Plan {
             plan.put_services(wanted, &mut old_services, now, &services);
         }
 
-        plan.put_policy(file, policy, &old_networks);
+        plan.put_policy(file, policy, &old_networks)?;
         plan.steps
             .extend(old_services.into_iter().map(Step::RemoveService));
         // After the services, because a name can replace one.
@@ -166,7 +166,10 @@ impl Plan {
         for (_, new) in wanted {
             let new = &with_when_unready(new, now.service(&new.name));
             match now.service(&new.name) {
-                Some(old) => steps.extend(service_update(&self.release_ports(old, resulting), new)),
+                Some(old) => {
+                    let new = with_binding_of(old, new);
+                    steps.extend(service_update(&self.release_ports(old, resulting), &new));
+                }
                 None => steps.push(Step::CreateService(new.clone())),
             }
         }
@@ -191,9 +194,15 @@ impl Plan {
         released
     }
 
-    fn put_policy(&mut self, file: &ClusterFile, now: &PolicyFile, pruned: &[NetworkName]) {
+    fn put_policy(
+        &mut self,
+        file: &ClusterFile,
+        now: &PolicyFile,
+        pruned: &[NetworkName],
+    ) -> Result<()> {
         let mut wanted = now.clone();
         if let Some(rules) = &file.rules {
+            let rules = &now.with_bindings(rules).context("[policy]")?;
             wanted.rules.extend(rules.iter().cloned());
             for rule in self.prune(now.rules.difference(rules), |rule| format!("rule {rule}")) {
                 wanted.rules.remove(rule);
@@ -228,6 +237,7 @@ impl Plan {
         if !changes.is_empty() {
             self.steps.push(Step::Policy(changes));
         }
+        Ok(())
     }
 
     fn put_names(&mut self, wanted: &Listed<Name>, now: &Objects) {
@@ -287,6 +297,15 @@ fn with_when_unready(new: &ServiceSpec, old: Option<&ServiceSpec>) -> ServiceSpe
         when_unready: Some(new.when_unready_over(old)),
         ..new.clone()
     }
+}
+
+/// A bare name in the file keeps the meaning that it has in the existing service.
+fn with_binding_of(old: &ServiceSpec, new: &ServiceSpec) -> ServiceSpec {
+    let mut new = new.clone();
+    if let (Some(Binding::Unbound), Some(present)) = (&new.binding, old.binding_in_force()) {
+        new.binding = Some(present.clone());
+    }
+    new
 }
 
 fn service_update(old: &ServiceSpec, new: &ServiceSpec) -> Option<Step> {

@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use anyhow::{Context, bail};
 use weft_host::config::typed;
 use weft_model::NetworkName;
+use weft_model::binding::{Ambiguity, meant};
 use weft_model::objects::{ModeSpec, PolicyMode, PolicyView, Rule, ServersByPort};
 
 use crate::cli::cluster_args::parse_network;
@@ -28,6 +29,20 @@ impl PolicyFile {
             modes: modes.filter(|set| set.mode != PolicyMode::Off).collect(),
             notes: Vec::new(),
         }
+    }
+
+    /// Returns the rules of a file. One with bare names is replaced by the rule of this policy that
+    /// it has become, so that applying the file again changes no binding.
+    pub(in crate::cli) fn with_bindings(
+        &self,
+        wanted: &BTreeSet<Rule>,
+    ) -> Result<BTreeSet<Rule>, Ambiguity> {
+        let unlisted = self.rules.difference(wanted).cloned().collect();
+        let bound = wanted.iter().map(|rule| match self.rules.contains(rule) {
+            true => Ok(rule.clone()),
+            false => Ok(meant(rule, &unlisted)?.unwrap_or(rule).clone()),
+        });
+        bound.collect()
     }
 
     /// Parses a file's text. Errors name the line.

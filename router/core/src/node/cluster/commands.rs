@@ -7,6 +7,8 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 
 use super::Cluster;
+use crate::catalog::Written;
+use crate::node::commands::bindings::{is_own, write_binding};
 use crate::node::commands::endpoints::{remote_owner, write_groups, write_health};
 use crate::node::commands::invitations::mint_token;
 use crate::node::commands::names::{add_name, remove_name};
@@ -26,6 +28,7 @@ use crate::node::removal::Cause;
 use crate::node::removal::theft::after_theft;
 use crate::node::space::NoAddress;
 use crate::token::Token;
+use weft_model::binding::NewBinding;
 use weft_model::objects::{
     Endpoint, Health, Kind, Network, Object, Service, ServiceSpec, endpoint_key, label_key,
 };
@@ -200,6 +203,9 @@ impl Cluster {
                 PolicyEdits::prepare(&changes, time, &self.replica)?;
                 out.push(Output::Reply(id, Ok(Reply::Done)));
             }
+            Command::StoreBindings { bindings, only_own } => {
+                self.store_bindings(now, &bindings, only_own, done, out)?;
+            }
             Command::Rehearse(rehearsal, change) => {
                 self.rehearse(now, id, rehearsal, *change, out)?;
             }
@@ -248,6 +254,33 @@ impl Cluster {
             // Handled by `on_command`: the node may need it to become ready.
             Command::SearchAt(_) => {}
         }
+        Ok(())
+    }
+
+    /// The bindings before a failure stay stored.
+    fn store_bindings(
+        &mut self,
+        now: Now,
+        bindings: &[NewBinding],
+        only_own: bool,
+        then: Vec<Then>,
+        out: &mut Vec<Output>,
+    ) -> Result<(), CommandError> {
+        let time = self.time(now);
+        let mut all = Written::default();
+        for binding in bindings {
+            if only_own && !is_own(binding, &self.replica) {
+                continue;
+            }
+            match write_binding(binding, time, &mut self.replica) {
+                Ok(written) => all = all.and(written),
+                Err(error) => {
+                    self.publish(now, all, Vec::new(), out);
+                    return Err(error.into());
+                }
+            }
+        }
+        self.publish(now, all, then, out);
         Ok(())
     }
 

@@ -146,7 +146,7 @@ impl Connection<'_> {
                 && rule.to.ports.is_none_or(|span| span.has(proto, self.port))
                 && view.selects(&rule.from, client)
         });
-        rule.map(ToString::to_string)
+        rule.map(|rule| rule.shown().to_string())
     }
 
     /// Returns the command for a rule that allows the connection.

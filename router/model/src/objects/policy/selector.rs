@@ -21,6 +21,9 @@ use crate::{NetworkName, NodeName, Proto};
 const NETWORK: &str = "network";
 const INTERNET: &str = "@internet";
 const HOST: &str = "@host/";
+const EVERYWHERE: &str = "*/";
+/// Follows the name of [`Selector::Unbound`] in records. 0.7.0 reads a label that no container has.
+const UNBOUND: &str = ",weft.unbound=true";
 
 /// Selects containers, such as `web`, `tier=web` or `network=blue`, or other destinations.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -45,6 +48,10 @@ pub enum Selector {
     /// Containers of networks that are neither internal nor enforced. weft adds this condition
     /// itself; it is never parsed.
     Unrestricted,
+    /// `*/web`, which a command does not [bind](crate::binding). It is stored as [`Self::Name`].
+    Everywhere(BoundName),
+    /// A name that no container has had since the rule was added. It selects nothing.
+    Unbound(BoundName),
 }
 
 /// Destinations and their ports, such as `db:5432`, `dns:53/udp`, `203.0.113.0/24:443`, or `db` for
@@ -103,7 +110,37 @@ impl Selector {
                 Some(self.clone())
             }
             Self::Domain(name) => name.in_cluster().map(Self::Name),
-            Self::All(_) | Self::Internet | Self::Host(_) | Self::Unrestricted => None,
+            Self::All(_)
+            | Self::Internet
+            | Self::Host(_)
+            | Self::Unrestricted
+            | Self::Everywhere(_)
+            | Self::Unbound(_) => None,
+        }
+    }
+
+    /// Returns the name if it is the only condition, and has no dot.
+    pub fn bare_name(&self) -> Option<&BoundName> {
+        match self {
+            Self::Name(name) if !name.as_str().contains('.') => Some(name),
+            _ => None,
+        }
+    }
+
+    /// Returns the end of a stored rule as a user would type it.
+    pub(super) fn shown(&self) -> Self {
+        match (self, self.bare_name()) {
+            (Self::Unbound(name), _) => Self::Name(name.clone()),
+            (_, Some(name)) => Self::Everywhere(name.clone()),
+            _ => self.clone(),
+        }
+    }
+
+    /// Turns `*/web` into the name that selects the same containers.
+    pub fn without_star(self) -> Self {
+        match self {
+            Self::Everywhere(name) => Self::Name(name),
+            other => other,
         }
     }
 
@@ -141,6 +178,9 @@ impl Selector {
 
     /// Returns its text in records and in JSON, which spells out a [`QualifiedName`].
     pub fn stored(&self) -> String {
+        if let Self::Unbound(name) = self {
+            return format!("{name}{UNBOUND}");
+        }
         let texts: Vec<String> = self.conditions().into_iter().map(Self::to_string).collect();
         texts.join(",")
     }
@@ -189,8 +229,14 @@ fn destination(text: &str) -> Result<Selector, RuleError> {
     if let Some(net) = outside(text) {
         return Ok(Selector::Outside(net));
     }
+    if let Some(name) = text.strip_suffix(UNBOUND).and_then(bare_name) {
+        return Ok(Selector::Unbound(name));
+    }
     if text.contains(',') {
         return conditions(text);
+    }
+    if let Some(name) = text.strip_prefix(EVERYWHERE).and_then(bare_name) {
+        return Ok(Selector::Everywhere(name));
     }
     if let Some((key, value)) = text.split_once('=') {
         return label(key, value);
@@ -209,6 +255,10 @@ fn destination(text: &str) -> Result<Selector, RuleError> {
         _ if text.contains('/') => Ok(Selector::All(text.parse::<QualifiedName>()?.conditions())),
         _ => name(text),
     }
+}
+
+fn bare_name(text: &str) -> Option<BoundName> {
+    name(text).ok()?.bare_name().cloned()
 }
 
 fn name(text: &str) -> Result<Selector, RuleError> {
@@ -241,7 +291,7 @@ fn is_word(text: &str) -> bool {
 fn conditions(text: &str) -> Result<Selector, RuleError> {
     let mut all = BTreeSet::new();
     for part in text.split(',') {
-        for condition in part.parse::<Selector>()?.conditions() {
+        for condition in part.parse::<Selector>()?.without_star().conditions() {
             if all.iter().any(|other| condition.excludes(other)) {
                 return Err(RuleError::Contradiction(text.to_owned()));
             }
@@ -267,7 +317,8 @@ fn outside(text: &str) -> Option<IpNet> {
 impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Name(name) => name.fmt(f),
+            Self::Name(name) | Self::Unbound(name) => name.fmt(f),
+            Self::Everywhere(name) => write!(f, "{EVERYWHERE}{name}"),
             Self::Label(key, value) => write!(f, "{key}={value}"),
             Self::Network(network) => write!(f, "{NETWORK}={network}"),
             Self::Outside(net) if net.prefix_len() == net.max_prefix_len() => net.addr().fmt(f),

@@ -11,6 +11,7 @@ use super::{
     Check, CheckError, Choice, MAX_WEIGHT, SchedulingError, Service, ServicePort, ServiceSpec,
     Span, WhenUnready,
 };
+use crate::objects::{Binding, is_valid_project};
 use crate::{EndpointName, Proto, ServiceName};
 use crate::{ErrorKind, command};
 
@@ -71,6 +72,8 @@ pub enum ServiceError {
     ProxyWithoutTcp,
     #[error("--publish-from takes at most {MAX_SOURCES} addresses or ranges; use wider ranges")]
     TooManySources,
+    #[error("{0:?} is no name of a Compose project")]
+    Project(String),
     /// Its health check is invalid.
     #[error(transparent)]
     Check(#[from] CheckError),
@@ -133,6 +136,11 @@ impl ServiceSpec {
             return Err(ServiceError::PublishedTwice(proto, port));
         }
 
+        if let Some(Binding::Project(project)) = &self.binding
+            && !is_valid_project(project)
+        {
+            return Err(ServiceError::Project(format!("{project:.100}")));
+        }
         if let Some(health) = &self.health {
             health.validate(&self.ports)?;
         }
@@ -190,6 +198,7 @@ impl ServiceSpec {
     /// they are, and empty ones are removed.
     pub fn over(self, old: Option<&ServiceSpec>) -> Self {
         let when_unready = Some(self.when_unready_over(old));
+        let binding = self.binding.or_else(|| old?.binding.clone());
         let description = self.description.or_else(|| old?.description.clone());
         let health = self.health.or_else(|| old?.health.clone());
         let choice = self.choice.or_else(|| old?.choice.clone());
@@ -209,6 +218,7 @@ impl ServiceSpec {
             ports.into_iter().partition(|port| port.count == 1);
         Self {
             ports: [single, ranges].concat(),
+            binding: binding.filter(|binding| self.selector.is_empty() && *binding != Binding::All),
             description: description.filter(|text| !text.is_empty()),
             health: health.filter(|health| health.check != Check::None),
             choice: choice.filter(|choice| *choice != Choice::default()),

@@ -12,6 +12,7 @@ use super::{
     ServicePort, ServiceSpec, WhenUnready,
 };
 use crate::Stamp;
+use crate::objects::{Binding, is_valid_project};
 use crate::wire;
 use crate::{Label, Proto, ServiceName};
 
@@ -73,6 +74,7 @@ pub struct ServiceExtras {
     /// [`WhenUnready::UseSilent`], unless `refuses_unready` is set. Hosts with 0.7.0 use all failing
     /// backends instead.
     uses_silent: bool,
+    binding: StoredBinding,
     /// Encoded fields of later versions, which an edit by this version keeps.
     rest: Vec<u8>,
 }
@@ -163,6 +165,28 @@ impl StoredScheduling {
     }
 }
 
+/// The kind (0: all, 1: unbound, 2: project, 3: network), and the name of the project or network.
+type StoredBinding = (u8, String);
+
+fn write_binding(binding: Option<&Binding>) -> StoredBinding {
+    match binding {
+        None | Some(Binding::All) => (0, String::new()),
+        Some(Binding::Unbound) => (1, String::new()),
+        Some(Binding::Project(project)) => (2, project.clone()),
+        Some(Binding::Network(network)) => (3, network.to_string()),
+    }
+}
+
+/// An unreadable binding must not select all applications.
+fn read_binding((kind, name): &StoredBinding) -> Option<Binding> {
+    match (kind, Label::parse(name)) {
+        (0, _) => None,
+        (2, _) if is_valid_project(name) => Some(Binding::Project(name.clone())),
+        (3, Ok(network)) => Some(Binding::Network(network)),
+        _ => Some(Binding::Unbound),
+    }
+}
+
 impl ServiceExtras {
     /// The extras to write for `service`, if there are any or `present` ones to replace.
     pub fn next(present: Option<&Self>, of: Birth, service: &Service) -> Option<Self> {
@@ -180,6 +204,7 @@ impl ServiceExtras {
                 publish_from: Vec::new(),
                 scheduling: StoredScheduling::default(),
                 uses_silent: false,
+                binding: StoredBinding::default(),
                 rest: Vec::new(),
             },
         };
@@ -203,6 +228,7 @@ impl ServiceExtras {
                 .scheduling
                 .updated(service.spec.scheduling.unwrap_or_default()),
             uses_silent: service.spec.when_unready == Some(WhenUnready::UseSilent),
+            binding: write_binding(service.spec.binding.as_ref()),
             ..before.clone()
         };
         (next != before).then_some(next)
@@ -213,6 +239,7 @@ impl ServiceExtras {
         spec.ports.extend(self.ports.iter().map(read_range));
         spec.health = self.health.as_ref().map(read_check);
         spec.scheduling = Some(self.scheduling.read()).filter(|settings| !settings.is_empty());
+        spec.binding = read_binding(&self.binding).filter(|_| spec.selector.is_empty());
         spec.proxy_protocol = self.proxy.then_some(true);
         let refuse = self.refuses_unready.then_some(WhenUnready::Refuse);
         spec.when_unready = refuse.or(self.uses_silent.then_some(WhenUnready::UseSilent));
@@ -236,7 +263,8 @@ impl ServiceExtras {
     /// Writes a field if it or a later one differs from its default. A new field comes last, and
     /// extends the condition of each field before it.
     pub fn encode(&self) -> Vec<u8> {
-        let has_silent = self.uses_silent || !self.rest.is_empty();
+        let has_binding = self.binding != StoredBinding::default() || !self.rest.is_empty();
+        let has_silent = self.uses_silent || has_binding;
         let has_scheduling = self.scheduling != StoredScheduling::default() || has_silent;
         let has_sources = !self.publish_from.is_empty() || has_scheduling;
         let has_unready = self.refuses_unready || has_sources;
@@ -270,6 +298,9 @@ impl ServiceExtras {
         if has_silent {
             bytes.extend(wire::encode(&self.uses_silent));
         }
+        if has_binding {
+            bytes.extend(wire::encode(&self.binding));
+        }
         bytes.extend_from_slice(&self.rest);
         bytes
     }
@@ -286,6 +317,7 @@ impl ServiceExtras {
         let (publish_from, rest) = next_field(rest)?;
         let (scheduling, rest) = next_field(rest)?;
         let (uses_silent, rest) = next_field(rest)?;
+        let (binding, rest) = next_field(rest)?;
 
         Some(Self {
             name,
@@ -299,6 +331,7 @@ impl ServiceExtras {
             publish_from,
             scheduling,
             uses_silent,
+            binding,
             rest: rest.to_vec(),
         })
     }
@@ -567,6 +600,7 @@ mod tests {
         longer.extend(wire::encode(&Vec::<(IpAddr, u8)>::new()));
         longer.extend(wire::encode(&(Some("a later scheduler"), None::<u32>)));
         longer.extend(wire::encode(&false));
+        longer.extend(wire::encode(&StoredBinding::default()));
         longer.extend_from_slice(b"later");
         let present = ServiceExtras::decode(extras.name.clone(), &longer).unwrap();
         assert_eq!(present.encode(), longer);

@@ -1,0 +1,161 @@
+use super::*;
+use crate::admissions::admissions_of;
+use crate::objects::{ALLOW_FROM_LABEL, Endpoint, ManualName, PROJECT_LABEL, ServicePort};
+use crate::view::{Admitted, Away};
+use crate::{AddressPlan, ClusterId, EndpointId, NodeId, Proto};
+
+const ME: NodeId = NodeId([1; 32]);
+
+/// Starts the containers in this order. Each is `PROJECT/NAME` or `NAME.NETWORK`.
+fn view(containers: &[&str]) -> View {
+    let cluster = ClusterId([1; 16]);
+    let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &cluster).unwrap();
+    let mut view = View::empty(ME, cluster, plan);
+    for (nth, text) in (1..).zip(containers) {
+        let mut container = Endpoint::new(EndpointId([99 - nth; 8]), ME, [10, 32, 0, nth].into());
+        if let Some((project, name)) = text.split_once('/') {
+            container.names = vec![name.parse().unwrap()];
+            container
+                .labels
+                .insert(PROJECT_LABEL.to_owned(), project.to_owned());
+        } else if let Some((name, network)) = text.split_once('.') {
+            container.names = vec![name.parse().unwrap()];
+            container.network = network.parse().unwrap();
+        }
+        container.set_details_revision(nth.into());
+        view.endpoints.push(container);
+    }
+    view
+}
+
+fn rule(text: &str) -> Rule {
+    let (from, to) = text.split_once(' ').unwrap();
+    Rule {
+        from: from.parse().unwrap(),
+        to: to.parse().unwrap(),
+    }
+}
+
+fn allowed(view: &View, typed: &str) -> Result<Rule, Ambiguity> {
+    match bind_rules(view, &[PolicyChange::Allow(rule(typed))])?.pop() {
+        Some(PolicyChange::Allow(rule)) => Ok(rule),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn web() -> ServiceSpec {
+    ServiceSpec::new(
+        "web".parse().unwrap(),
+        vec![ServicePort::new(Proto::Tcp, 80)],
+    )
+}
+
+#[test]
+fn bare_name_is_bound_to_the_one_application_that_has_it() {
+    let mut view = view(&["shop/web", "shop/web", "db.prod"]);
+    view.names.push(ManualName {
+        name: "nas".parse().unwrap(),
+        ip: [192, 0, 2, 1].into(),
+    });
+    for (typed, shown) in [
+        ("web db:80", "shop/web db,network=prod:80"),
+        ("*/web job", "*/web job"),
+        ("web nas", "shop/web */nas"),
+        ("web,tier=a example.com", "web,tier=a example.com"),
+    ] {
+        assert_eq!(allowed(&view, typed).unwrap().shown().to_string(), shown);
+    }
+    let service = bind_service(&view, web()).unwrap();
+    assert_eq!(service.selector_words(), ["web,project=shop"]);
+}
+
+#[test]
+fn name_of_several_applications_is_refused_even_while_one_is_down() {
+    let mut view = view(&["shop/web", "web.prod"]);
+    view.away.push(Away {
+        endpoint: view.endpoints.pop().unwrap(),
+        host: "h2".to_owned(),
+        is_removed: false,
+    });
+
+    let error = allowed(&view, "web db").unwrap_err().to_string();
+    assert!(
+        error.contains("shop/web or web,network=prod") && error.contains("*/web"),
+        "{error}"
+    );
+    let error = bind_service(&view, web()).unwrap_err().to_string();
+    assert!(error.contains("--select web,network=prod"), "{error}");
+
+    // A rule of an earlier release keeps its meaning.
+    view.rules = vec![rule("web db")];
+    assert_eq!(allowed(&view, "web db"), Ok(rule("web db")));
+}
+
+#[test]
+fn unbound_name_goes_to_the_application_that_started_first() {
+    let empty = view(&[]);
+    let mut view = view(&["shop/web", "blog/web", "web.default"]);
+    let service = bind_service(&empty, web()).unwrap();
+    view.services = vec![service.at([10, 47, 0, 2].into()).into()];
+    view.rules = vec![allowed(&empty, "web db").unwrap()];
+
+    view.bind_names();
+    assert_eq!(view.selected(&view.services[0]), [&view.endpoints[0]]);
+    assert_eq!(view.rules[0].shown().to_string(), "shop/web db");
+    assert_eq!(view.unstored_bindings.len(), 2);
+    let others = left_out(&view).into_iter().map(|one| one.other.to_string());
+    let others: Vec<_> = others.collect();
+    assert_eq!(others, ["project blog", "network default"].repeat(2));
+}
+
+#[test]
+fn service_of_a_network_leaves_out_the_projects_in_it() {
+    let view = view(&["web.default", "shop/web", "web.test"]);
+    let spec = ServiceSpec {
+        binding: Binding::from_word("web,network=default").map(|(_, binding)| binding),
+        ..web()
+    };
+    let service = spec.at([10, 47, 0, 2].into());
+    assert_eq!(view.selected(&service), [&view.endpoints[0]]);
+}
+
+#[test]
+fn bare_name_removes_only_a_single_rule() {
+    let mut view = view(&[]);
+    let removed = |view: &View| bind_rules(view, &[PolicyChange::Remove(rule("web db:80"))]);
+    for stored in [
+        "web db:80",
+        "shop/web db,network=prod:80",
+        "shop/web db,weft.unbound=true:80",
+    ] {
+        view.rules = vec![rule(stored), rule("web db:81"), rule("web,a=b db:80")];
+        assert_eq!(removed(&view), Ok(vec![PolicyChange::Remove(rule(stored))]));
+    }
+
+    view.rules = vec![rule("shop/web shop/db:80"), rule("blog/web blog/db:80")];
+    assert!(matches!(
+        removed(&view),
+        Err(Ambiguity::SeveralRules { .. })
+    ));
+}
+
+#[test]
+fn name_in_a_label_means_the_own_project_first() {
+    let mut view = view(&["shop/db", "shop/web", "blog/web", "ops/backup"]);
+    let host = Admitted {
+        by: None,
+        may_publish: true,
+        may_invite: true,
+    };
+    view.admissions.insert(ME, host);
+
+    for (label, wanted) in [("web", &[2][..]), ("*/web", &[2, 3]), ("backup", &[4])] {
+        view.endpoints[0]
+            .labels
+            .insert(ALLOW_FROM_LABEL.to_owned(), label.to_owned());
+        let admissions = admissions_of(&view, &view.endpoints[0]);
+        let clients = view.containers_of(&admissions[0].from);
+        let clients: Vec<u8> = clients.iter().map(|client| client.ip.octets()[3]).collect();
+        assert_eq!(clients, wanted, "{label}");
+    }
+}
