@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::BuildHasher;
 use std::net::{IpAddr, Ipv4Addr};
 
-use weft_model::admissions::{admissions, clients};
+use weft_model::admissions::{admissions, clients, is_closed_to_own_host};
 use weft_model::objects::{Domain, Endpoint, Liveness, ProjectService, Selector};
 use weft_model::view::{Away, View};
 use weft_model::{Label, NetworkName, NodeId};
@@ -148,8 +148,12 @@ impl Index {
     ) -> Vec<&'a Endpoint> {
         let mut preferred: Vec<&Endpoint> = endpoints.collect();
         prefer(&mut preferred, |e| client_kind.sees(&e.network));
-        if let ClientKind::Project(_, project) = client_kind {
-            prefer(&mut preferred, |e| e.project() == Some(&project.name));
+        match client_kind {
+            ClientKind::Project(_, project) => {
+                prefer(&mut preferred, |e| e.project() == Some(&project.name))
+            }
+            ClientKind::Host => prefer(&mut preferred, |e| !is_closed_to_own_host(view, e)),
+            ClientKind::Container(_) | ClientKind::Pod(_) => {}
         }
         view.replicas_by_name(preferred, |e| client_kind.is(e))
     }
@@ -209,7 +213,8 @@ fn opened(view: &View) -> BTreeMap<Ipv4Addr, BTreeSet<NetworkName>> {
     let networks = clients(view, &admissions)
         .into_iter()
         .map(|(from, clients)| {
-            let networks = clients.iter().map(|client| client.network.clone());
+            let containers = clients.iter().filter(|client| client.is_workload());
+            let networks = containers.map(|client| client.network.clone());
             (from, networks.collect())
         });
     let networks: BTreeMap<&Selector, BTreeSet<NetworkName>> = networks.collect();

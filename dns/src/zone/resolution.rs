@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use weft_model::admissions::is_closed_to_own_host;
 use weft_model::objects::{Binding, Endpoint, Service};
 use weft_model::view::View;
 use weft_model::{EndpointId, ServiceName};
@@ -217,9 +218,11 @@ impl Zone {
     }
 
     fn internal_backends(&self, client_kind: &ClientKind, service: &Service) -> Vec<&Endpoint> {
-        let mut internal = self
-            .view
-            .internal_backends(service, |e| self.index.sees(client_kind, e));
+        let is_open = |e: &Endpoint| match client_kind {
+            ClientKind::Host => !is_closed_to_own_host(&self.view, e),
+            _ => self.index.sees(client_kind, e),
+        };
+        let mut internal = self.view.internal_backends(service, is_open);
         if !internal.is_empty() && self.view.can_take_over(service) {
             internal.retain(|e| self.index.is_up(e));
         }

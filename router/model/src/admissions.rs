@@ -41,6 +41,17 @@ pub fn admissions_of(view: &View, to: &Endpoint) -> Vec<Admission> {
     all.chain(declared(view, to)).collect()
 }
 
+/// Whether the programs of this host can't reach a container at any port.
+pub fn is_closed_to_own_host(view: &View, to: &Endpoint) -> bool {
+    if to.node == view.me || view.internal_network(to.ip).is_none() {
+        return false;
+    }
+
+    let host = view.own_endpoints().find(|e| e.is_host());
+    let mut admissions = admissions_of(view, to).into_iter();
+    !admissions.any(|one| host.is_some_and(|host| view.selects(&one.from, host)))
+}
+
 /// Rules for each container that admits clients. Containers with the same rules share them.
 pub type Admissions = BTreeMap<Ipv4Addr, Vec<Arc<Admission>>>;
 

@@ -47,7 +47,7 @@ pub enum Open {
         rule: String,
         endpoint: EndpointId,
     },
-    /// A host's own processes reach every container.
+    /// A host's own processes reach its containers, and those of networks that are not internal.
     FromHost { endpoint: EndpointId },
     /// Through a service's virtual IP.
     Service {
@@ -691,7 +691,18 @@ fn to_host(view: &View, from: &Endpoint, node: NodeId, traffic: Traffic) -> Reac
 pub(crate) fn to_container(view: &View, from: &Endpoint, to: &Endpoint, traffic: Traffic) -> Reach {
     let endpoint = to.id;
     if from.is_host() {
-        return Ok(Open::FromHost { endpoint });
+        // As on a bridge, an internal network is open only to the container's own host.
+        let Some(network) = view
+            .internal_network(to.ip)
+            .filter(|_| from.node != to.node)
+        else {
+            return Ok(Open::FromHost { endpoint });
+        };
+        let rule = admitted(view, from, to, traffic).map(|admission| admission.rule);
+        let network = network.name.clone();
+        return rule
+            .map(|rule| Open::Rule { rule, endpoint })
+            .ok_or(Closed::Internal { network });
     }
 
     let networks = networks_apart(view);

@@ -21,7 +21,7 @@ impl<'a> Refusals<'a> {
         Self { all, outside }
     }
 
-    /// Whether a policy refuses this connection of a container.
+    /// Whether a policy refuses this connection of a container or a host.
     pub fn contains(&self, flow: &Tracked) -> bool {
         let view = self.all.view;
         let Some(from) = self.client_of(flow) else {
@@ -46,6 +46,7 @@ impl<'a> Refusals<'a> {
 
         let is_concerned = view.closed_network(from.ip).is_some() || view.is_member_address(to);
         is_concerned
+            && from.is_workload()
             && matches!(
                 reach_with(view, self.outside, from.ip.into(), to, traffic),
                 Err(Closed::Policy { .. } | Closed::Internal { .. })
@@ -56,7 +57,7 @@ impl<'a> Refusals<'a> {
     fn client_of(&self, flow: &Tracked) -> Option<&'a Endpoint> {
         let view = self.all.view;
         match self.all.owner(flow.client.ip(), flow.via) {
-            Owner::Endpoint(client) => client.is_workload().then_some(client),
+            Owner::Endpoint(client) => Some(client),
             // Other hosts can't tell a LAN's machine from a client of a published port. For the
             // virtual IP of a published service, the gateway's host filters each packet.
             Owner::Lan(lan) if lan.node == view.me => {

@@ -14,7 +14,7 @@ use crate::objects::{
 use crate::outside::named_addresses;
 use crate::reach::{Traffic, behind_host, is_never_routed};
 use crate::shared_names::SharedName;
-use crate::view::View;
+use crate::view::{View, node_name};
 
 /// A condition of a rule that can never match.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -78,7 +78,9 @@ fn flaw(view: &View, condition: &Selector) -> Option<Flaw> {
             Some(Flaw::LongLabel)
         }
         Selector::Outside(net) => flaw_of_range(view, net),
-        Selector::Host(name) if !view.members.iter().any(|m| m.name == *name) => {
+        Selector::Host(name) | Selector::FromHost(Some(name))
+            if !view.members.iter().any(|m| m.name == *name) =>
+        {
             Some(Flaw::UnknownHost)
         }
         _ => None,
@@ -304,6 +306,9 @@ fn closed_port(view: &View, name: &NodeName, ports: Option<Span>) -> Option<Stri
 /// network. A pod's name alone would also select its namesakes in other namespaces.
 pub fn selector_of(view: &View, container: &Endpoint) -> Selector {
     let container = view.first_of(container).unwrap_or(container);
+    if container.is_host() {
+        return Selector::FromHost(Some(node_name(view, &container.node)));
+    }
     if let Some(pod) = pod_selector(container) {
         return pod;
     }

@@ -85,6 +85,9 @@ TO may end in the ports on which the servers listen: db:5432, web:80,443, dns:53
 sip:10000-10100/udp. Without a port, all
 traffic is meant.
 
+FROM may also be @host/h2 or @host/*: the programs of hosts, which need a rule for other hosts'
+containers in internal networks.
+
 Rules apply between all networks. A network needs them if it is internal (weft network create
 --internal), or if it enforces its policy (weft policy enforce).
 

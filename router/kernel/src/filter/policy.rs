@@ -4,6 +4,7 @@
 //!   of both. Packets that policies don't concern return to the other rules.
 //! * `base_to_…` has the rules for one group of containers, and accepts connections from their
 //!   clients. `base_servers4` and `base_servers6` map each container to its group.
+//! * `base_to_internal` refuses the connections of hosts to other hosts' internal containers.
 //! * `base_midway` accepts further TCP segments of a server (`base_by_…`), because connection
 //!   tracking does not know connections that began before the policy was enforced. Only the first
 //!   segment can open a connection.
@@ -171,12 +172,14 @@ fn policy_chain(table: &mut Table, view: &View, local: &LocalFacts, admissions: 
     let carriers = carriers_text(view.vxlan.is_some());
     let claimed = super::netns::claimed(view);
     outside::add(table, view, &local.outside);
+    let from_hosts = internal_chain(table, view, local);
 
     let rules = rules![
         "iifname {carriers} oifname {carriers} counter drop",
         "ip saddr . ip daddr @base_free4 return",
         "ip6 saddr . ip6 daddr @base_free6 return",
         TO_SERVER.look_up(admissions),
+        from_hosts,
         "ip saddr @base_hosts4 return",
         "ip6 saddr @base_hosts6 return",
         "ip saddr != {range} return",
@@ -207,6 +210,36 @@ fn policy_chain(table: &mut Table, view: &View, local: &LocalFacts, admissions: 
         "counter reject with icmpx type admin-prohibited",
     ];
     table.chain("base_refused", rules);
+}
+
+/// Adds the chain that lets only a container's own host into an internal network, and returns the
+/// rules that jump to it.
+fn internal_chain(table: &mut Table, view: &View, local: &LocalFacts) -> Vec<String> {
+    if !network_set(table, view, "base_internal", |network| network.internal) {
+        return Vec::new();
+    }
+
+    // The view gets a new container a moment after its interface.
+    let veths = local.veths.iter().map(|veth| veth.ip);
+    let own = view.own_endpoints().map(|e| e.ip).chain(veths);
+    let own: BTreeSet<_> = own
+        .filter(|ip| view.internal_network(*ip).is_some())
+        .collect();
+    address_sets(table, view, "base_own_internal", &Vec::from_iter(own));
+
+    let from_own_host = local.host_ip.into_iter().flat_map(|host| {
+        both(|family @ Family { ip, version, .. }| {
+            let host = family.address(&view.plan, host);
+            format!("{ip} saddr {host} {ip} daddr @base_own_internal{version} return")
+        })
+    });
+    let rules = rules![from_own_host.collect::<Vec<_>>(), "goto base_refused"];
+    table.chain("base_to_internal", rules);
+
+    rules![
+        "ip saddr @base_hosts4 ip daddr @base_internal4 jump base_to_internal",
+        "ip6 saddr @base_hosts6 ip6 daddr @base_internal6 jump base_to_internal",
+    ]
 }
 
 /// Adds the chain that counts a TCP or UDP packet in [`UNMATCHED`]. Only flows that are not in the

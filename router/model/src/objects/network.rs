@@ -245,7 +245,7 @@ pub struct NetworkView {
     /// Few addresses are free, by [`is_low`].
     pub low: bool,
     /// No traffic enters or leaves the network, except to the name server, between a container and
-    /// hosts, and what rules allow.
+    /// its host, and what rules allow.
     #[serde(default)]
     pub internal: bool,
     #[serde(default)]

@@ -303,6 +303,8 @@ mod tests {
             ),
             ("crawler", "@internet:80", "crawler @internet:80"),
             ("web", "@host/H2:5432", "web @host/h2:5432"),
+            ("@host/H2", "db:5432", "@host/h2 db:5432"),
+            ("weft.host=*", "db", "@host/* db"),
             ("*/Web", "*/db:53/udp", "*/web */db:53/udp"),
             ("*/web,a=b", "db,weft.unbound=true:80", "web,a=b db:80"),
         ] {
@@ -345,6 +347,7 @@ mod tests {
         for (from, to, kind) in [
             ("internet", "db.blue", Kind::RULE),
             ("@a=b", "*=c", Kind::RULE),
+            ("@host/h2", "db", Kind::RULE),
             ("web", "a_b.example.com", Kind::RULE),
             ("web", "_sip._tcp.example.com", Kind::EXTENDED_RULE),
             ("web", "*.example.com", Kind::EXTENDED_RULE),
@@ -377,6 +380,8 @@ mod tests {
         let span = Span::new(Proto::Tcp, 5432, 1);
         let [web, job] = ["web", "tier=job"].map(|text| text.parse().unwrap());
         assert_eq!(read, [(web, Some(span)), (job, None)]);
+        let hosts = read_allow_from("@host/*:5432").unwrap();
+        assert_eq!(hosts, [(Selector::FromHost(None), Some(span))]);
         assert!(read_allow_from("10.0.0.0/8").is_err());
     }
 }

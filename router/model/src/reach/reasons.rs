@@ -44,7 +44,7 @@ impl fmt::Display for Open {
             Open::Itself => write!(f, "both have the same address"),
             Open::SameNetwork { network, .. } => write!(f, "both are in network \"{network}\""),
             Open::Rule { rule, .. } => write!(f, "the policy rule \"{rule}\" allows it"),
-            Open::FromHost { .. } => write!(f, "a host's own processes reach every container"),
+            Open::FromHost { .. } => write!(f, "a host's own processes reach the container"),
             Open::Service { service, .. } => write!(f, "through service \"{service}\""),
             Open::Published { service, node, .. } => write!(
                 f,
@@ -114,7 +114,7 @@ impl fmt::Display for Closed {
             Closed::Internal { network } => write!(
                 f,
                 "network \"{network}\" is internal: its containers reach only each other, the name \
-                 server, their host's allowed ports, and what rules allow"
+                 server, their host's allowed ports, and what rules allow; other hosts need a rule too"
             ),
             Closed::SourceNotListed { service } => write!(
                 f,

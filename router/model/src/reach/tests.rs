@@ -297,6 +297,23 @@ fn nothing_enters_or_leaves_an_internal_network() {
 }
 
 #[test]
+fn other_hosts_need_a_rule_for_an_internal_network() {
+    let mut view = view();
+    view.networks[1].internal = true;
+    let other = [10, 32, 2, 1];
+    assert_eq!(code(&ask(&view, other, BLUE, WEB)), "-internal");
+    assert_eq!(code(&ask(&view, other, A, WEB)), "+from-host");
+
+    view.rules = vec![Rule {
+        from: "@host/*".parse().unwrap(),
+        to: "network=blue:80".parse().unwrap(),
+    }];
+    assert_eq!(code(&ask(&view, other, BLUE, WEB)), "+rule");
+    assert_eq!(code(&ask(&view, other, BLUE, SSH)), "-internal");
+    assert_eq!(code(&ask(&view, A, BLUE, WEB)), "-internal");
+}
+
+#[test]
 fn a_rule_opens_a_closed_network_for_its_clients_and_port() {
     let mut view = view();
     view.networks[1].internal = true;

@@ -118,7 +118,7 @@ impl View {
         endpoints
     }
 
-    /// Containers that `selector` selects, each once.
+    /// Containers that `selector` selects, each once, or hosts for [`Selector::FromHost`].
     pub fn containers_of(&self, selector: &Selector) -> Vec<&Endpoint> {
         let is_selected = |e: &&Endpoint| self.first_of(e).is_none() && self.selects(selector, e);
         let Some(index) = self.selection.index(&self.endpoints) else {
@@ -139,7 +139,10 @@ impl View {
                 positions
             }
             Selector::Label(key, value) => index.labelled(key, value).to_vec(),
-            Selector::Network(_) | Selector::Unrestricted | Selector::Domain(_) => {
+            Selector::Network(_)
+            | Selector::Unrestricted
+            | Selector::Domain(_)
+            | Selector::FromHost(_) => {
                 return self.endpoints.iter().filter(is_selected).collect();
             }
             // Names and labels are sorted first, and have an index.
@@ -198,9 +201,16 @@ impl View {
             }
             Selector::Label(key, value) => endpoint.labels.get(key) == Some(value),
             Selector::Network(network) => endpoint.network == *network,
-            Selector::All(all) => all.iter().all(|one| self.selects(one, endpoint)),
+            Selector::All(all) => return all.iter().all(|one| self.selects(one, endpoint)),
+            Selector::FromHost(name) => {
+                let own_name = || self.member(&endpoint.node).map(|host| &host.name);
+                return endpoint.is_host()
+                    && name.as_ref().is_none_or(|name| own_name() == Some(name));
+            }
             Selector::Domain(name) => self.has_domain(endpoint, name),
-            Selector::Unrestricted => self.closed_network(endpoint.ip).is_none(),
+            Selector::Unrestricted => {
+                return endpoint.is_host() || self.closed_network(endpoint.ip).is_none();
+            }
             Selector::Outside(_)
             | Selector::Internet
             | Selector::Host(_)

@@ -106,7 +106,15 @@ pub(crate) fn views(hosts: RangeInclusive<u8>) -> impl Strategy<Value = View> {
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 /// Both ends of policy rules. Containers listen on the ports of services plus 8,000.
-const CLIENTS: [&str; 5] = ["a", "b", "c", "network=default", "a,network=default"];
+const CLIENTS: [&str; 7] = [
+    "a",
+    "b",
+    "c",
+    "network=default",
+    "a,network=default",
+    "@host/h2",
+    "@host/*",
+];
 const SERVERS: [&str; 15] = [
     "@internet",
     "@host/node:80",

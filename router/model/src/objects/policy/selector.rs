@@ -21,6 +21,10 @@ use crate::{NetworkName, NodeName, Proto};
 const NETWORK: &str = "network";
 const INTERNET: &str = "@internet";
 const HOST: &str = "@host/";
+/// Precedes the name of [`Selector::FromHost`] in records. 0.7.0 reads a label that no container
+/// has, so users can add such a rule before the upgrade.
+const FROM_HOST: &str = "weft.host=";
+const ANY_HOST: &str = "*";
 const EVERYWHERE: &str = "*/";
 /// Follows the name of [`Selector::Unbound`] in records. 0.7.0 reads a label that no container has.
 const UNBOUND: &str = ",weft.unbound=true";
@@ -43,8 +47,10 @@ pub enum Selector {
     Domain(Domain),
     /// Public addresses. Only a destination.
     Internet,
-    /// The programs of a host. Only a destination.
+    /// The programs of a host, as a destination.
     Host(NodeName),
+    /// The programs of a host, or of all hosts, as clients. Only internal networks need this.
+    FromHost(Option<NodeName>),
     /// Containers of networks that are neither internal nor enforced. weft adds this condition
     /// itself; it is never parsed.
     Unrestricted,
@@ -78,7 +84,7 @@ pub enum RuleError {
     Domain(#[from] DomainError),
     #[error(transparent)]
     QualifiedName(#[from] QualifiedNameError),
-    #[error("{0}: a client is a container, selected by its name or a label")]
+    #[error("{0}: a client is a container, selected by its name or a label, or @host/NAME")]
     Client(Selector),
     #[error("{0:?}: a label is KEY=VALUE, both without spaces or commas")]
     Label(String),
@@ -106,9 +112,11 @@ impl Selector {
     /// Returns the selector as 0.3.0 reads its text. `None` if that release refuses it.
     pub(super) fn released_form(&self) -> Option<Self> {
         match self {
-            Self::Name(_) | Self::Label(..) | Self::Network(_) | Self::Outside(_) => {
-                Some(self.clone())
-            }
+            Self::Name(_)
+            | Self::Label(..)
+            | Self::Network(_)
+            | Self::Outside(_)
+            | Self::FromHost(_) => Some(self.clone()),
             Self::Domain(name) => name.in_cluster().map(Self::Name),
             Self::All(_)
             | Self::Internet
@@ -178,10 +186,15 @@ impl Selector {
 
     /// Returns its text in records and in JSON, which spells out a [`QualifiedName`].
     pub fn stored(&self) -> String {
-        if let Self::Unbound(name) = self {
-            return format!("{name}{UNBOUND}");
-        }
-        let texts: Vec<String> = self.conditions().into_iter().map(Self::to_string).collect();
+        let texts = self
+            .conditions()
+            .into_iter()
+            .map(|condition| match condition {
+                Self::Unbound(name) => format!("{name}{UNBOUND}"),
+                Self::FromHost(host) => format!("{FROM_HOST}{}", host_text(host.as_ref())),
+                other => other.to_string(),
+            });
+        let texts: Vec<String> = texts.collect();
         texts.join(",")
     }
 
@@ -191,7 +204,8 @@ impl Selector {
                 Some(name) => Ok(Self::Name(name)),
                 None => Err(RuleError::Client(self)),
             },
-            Self::Outside(_) | Self::Internet | Self::Host(_) => Err(RuleError::Client(self)),
+            Self::Host(name) => Ok(Self::FromHost(Some(name))),
+            Self::Outside(_) | Self::Internet => Err(RuleError::Client(self)),
             containers => Ok(containers),
         }
     }
@@ -221,8 +235,19 @@ impl FromStr for Selector {
     type Err = RuleError;
 
     fn from_str(text: &str) -> Result<Self, RuleError> {
-        destination(text)?.into_client()
+        from_host(text).map_or_else(|| destination(text)?.into_client(), Ok)
     }
+}
+
+fn from_host(text: &str) -> Option<Selector> {
+    match text.strip_prefix(HOST).or(text.strip_prefix(FROM_HOST))? {
+        ANY_HOST => Some(Selector::FromHost(None)),
+        name => Some(Selector::FromHost(Some(name.parse().ok()?))),
+    }
+}
+
+fn host_text(host: Option<&NodeName>) -> &str {
+    host.map_or(ANY_HOST, NodeName::as_str)
 }
 
 fn destination(text: &str) -> Result<Selector, RuleError> {
@@ -291,8 +316,13 @@ fn is_word(text: &str) -> bool {
 fn conditions(text: &str) -> Result<Selector, RuleError> {
     let mut all = BTreeSet::new();
     for part in text.split(',') {
-        for condition in part.parse::<Selector>()?.without_star().conditions() {
-            if all.iter().any(|other| condition.excludes(other)) {
+        for condition in destination(part)?
+            .into_client()?
+            .without_star()
+            .conditions()
+        {
+            let is_host = matches!(condition, Selector::FromHost(_));
+            if is_host || all.iter().any(|other| condition.excludes(other)) {
                 return Err(RuleError::Contradiction(text.to_owned()));
             }
             all.insert(condition.clone());
@@ -334,6 +364,7 @@ impl fmt::Display for Selector {
             Self::Domain(name) => name.fmt(f),
             Self::Internet => f.write_str(INTERNET),
             Self::Host(name) => write!(f, "{HOST}{name}"),
+            Self::FromHost(host) => write!(f, "{HOST}{}", host_text(host.as_ref())),
             Self::Unrestricted => f.write_str("@unrestricted"),
         }
     }
@@ -421,7 +452,13 @@ impl fmt::Display for Servers {
 pub fn read_allow_from(text: &str) -> Result<Vec<(Selector, Option<Span>)>, RuleError> {
     let parts = text.split(',').map(str::trim);
     let read = parts.filter(|part| !part.is_empty()).map(|part| {
-        let Servers { at, ports } = part.parse()?;
+        let (client, ports) = part
+            .split_once(':')
+            .map_or((part, None), |(a, b)| (a, Some(b)));
+        let Servers { at, ports } = match from_host(client) {
+            Some(host) => with_ports(host, ports)?,
+            None => part.parse()?,
+        };
         Ok((at.into_client()?, ports))
     });
     read.collect()
