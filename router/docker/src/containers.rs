@@ -13,6 +13,7 @@ use tokio::sync::MutexGuard;
 use tracing::{debug, info, warn};
 use weft_core::node::Command;
 use weft_host::containers::private_names::Inspection;
+use weft_host::engine::mounts;
 use weft_host::error::ApiError;
 use weft_host::warning::stack::StackWarning;
 use weft_model::labels::{NETWORK_LABEL, Selected};
@@ -28,7 +29,7 @@ use super::replicas::joins_replicas;
 use super::scopes::Scope;
 use super::sidecars::sidecars_of;
 use super::summarize::{port_bindings, summarize};
-use super::{DRIVER, Driver, mounts, ports};
+use super::{DRIVER, Driver, ports};
 
 /// Published ports on their way from one endpoint of a container to another.
 struct MovingPorts<'a> {
@@ -46,7 +47,7 @@ impl Driver {
         id: &str,
         inspection: Inspection,
     ) -> Result<()> {
-        let (inspected, scope) = self.inspect(engine, id, &inspection).await?;
+        let (inspected, scope, has_data) = self.inspect(engine, id, &inspection).await?;
         drop(inspection);
 
         let mut attached = None;
@@ -97,6 +98,7 @@ impl Driver {
             let joins = || joins_replicas(&view, &names, project);
             self.announce_start(&view, endpoint, joins).await;
             let mut details = inspected.details(joined);
+            details.has_data = has_data;
             details.sidecars = sidecars_of(&details, &self.private.summaries());
             let details = self.attacher.update_details(endpoint, details);
             let selected = Selected::of(&view).keys(&details.labels);
@@ -245,13 +247,14 @@ impl Driver {
         });
     }
 
-    /// Inspects a container, and stores its scope and its names in private networks.
+    /// Inspects a container, and stores its scope and its names in private networks. The last
+    /// result is [`Details::has_data`](weft_model::objects::Details::has_data).
     async fn inspect(
         &self,
         engine: &Engine,
         id: &str,
         inspection: &Inspection,
-    ) -> Result<(Inspected, Scope)> {
+    ) -> Result<(Inspected, Scope, bool)> {
         let path = format!("/containers/{id}/json");
         let inspected: Inspected = engine.get(&path).await?;
         let mounts = inspected.mounts.clone().unwrap_or_default();
@@ -276,9 +279,10 @@ impl Driver {
             self.disk.write(None, batch);
         }
 
+        let has_data = summary.project().is_none() && !summary.data.is_empty();
         container.summary = Some(Arc::new(summary));
         self.private.add(&inspected.id, container, inspection);
-        Ok((inspected, scope))
+        Ok((inspected, scope, has_data))
     }
 
     /// Returns the endpoints with the container's previous addresses, by network.

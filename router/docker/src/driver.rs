@@ -315,7 +315,8 @@ impl Driver {
         for container in running.filter_map(|endpoint| attachments.container(&endpoint.id)) {
             candidates.retain(|candidate| candidate.id != container);
         }
-        match self.check_ports(&view, &candidates, &ports).await {
+        let network = self.endpoint(&id)?.network;
+        match self.check_ports(&view, &network, &candidates, &ports).await {
             Err(error) if !error.is_undecided() => return Err(error.into_api()),
             Err(_) if may_wait && !candidates.is_empty() => return Ok(false),
             _ => {}
@@ -355,6 +356,7 @@ impl Driver {
     async fn check_ports(
         &self,
         view: &View,
+        network: &NetworkName,
         candidates: &[Candidate],
         ports: &[ContainerPorts],
     ) -> Result<(), AdmissionError> {
@@ -371,7 +373,12 @@ impl Driver {
             let labels = ports::with_identity(labels.clone(), &candidate.labels);
             checked = self
                 .publisher
-                .try_ports(view, Some(&candidate.names), &labels, Starter::Plain)
+                .try_ports(
+                    view,
+                    Some((&candidate.names, network)),
+                    &labels,
+                    Starter::Plain,
+                )
                 .await;
             if checked
                 .as_ref()

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use tracing::debug;
 use weft_host::containers::private_names::{Container, netns_at};
 use weft_host::engine::Config;
+use weft_host::engine::mounts::Mount;
 use weft_host::engine::summary::SHORT_ID;
 use weft_model::labels::ALIAS_LABEL;
 use weft_model::objects::{
@@ -68,17 +69,6 @@ pub(super) struct Inspected {
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct Health {
     pub(super) status: String,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub(super) struct Mount {
-    pub(super) r#type: String,
-    pub(super) source: String,
-    /// Name of a volume.
-    pub(super) name: String,
-    #[serde(rename = "RW")]
-    pub(super) is_writable: bool,
 }
 
 /// Addresses and ports of the host by a port of the container, such as `80/tcp`.

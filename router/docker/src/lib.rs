@@ -10,7 +10,6 @@
 //! | `scopes.rs`, `default_address.rs` | the addresses and hosts at which a container's ports open |
 //! | `kept_addresses.rs`, `successors.rs` | addresses of stopped and of recreated containers |
 //! | `summarize.rs`, `sidecars.rs` | containers without an endpoint of their own |
-//! | `mounts.rs` | the mounts that hold data |
 //! | `projects.rs` | Compose projects: their networks, and their services on all hosts |
 //! | `container_files.rs` | the engine's files about containers that are starting |
 //! | `hosts_file.rs` | corrects `/etc/hosts` in containers of Docker 28 |
@@ -40,7 +39,6 @@ mod hosts_file;
 mod inspected;
 mod kept_addresses;
 mod messages;
-mod mounts;
 mod networks;
 mod plugin;
 mod ports;

@@ -7,7 +7,9 @@ use std::ops::RangeInclusive;
 
 use serde_json::Value;
 use weft_host::engine::summary::RequestedPort;
-use weft_model::objects::{ContainerPorts, Labels, PROJECT_LABEL, SERVICE_LABEL, Span};
+use weft_model::objects::{
+    ContainerPorts, Labels, PROJECT_LABEL, REPLICATED_LABEL, SERVICE_LABEL, Span,
+};
 use weft_model::ports::in_use;
 use weft_model::view::View;
 use weft_model::{Label, Proto};
@@ -87,8 +89,13 @@ fn first_dynamic(view: &View) -> u16 {
 
 /// Adds those of a container's labels that tell with which others it shares its ports.
 pub(super) fn with_identity(mut labels: Labels, of_container: &Labels) -> Labels {
-    let project = of_container.get(PROJECT_LABEL).cloned();
-    labels.extend(project.map(|name| (PROJECT_LABEL.to_owned(), name)));
+    for key in [PROJECT_LABEL, REPLICATED_LABEL] {
+        labels.extend(
+            of_container
+                .get(key)
+                .map(|value| (key.to_owned(), value.clone())),
+        );
+    }
 
     let service = of_container
         .get(SERVICE_LABEL)

@@ -1,5 +1,6 @@
 //! Queries container engines with their command-line programs.
 
+pub mod mounts;
 pub mod presence;
 pub mod summary;
 
@@ -13,6 +14,8 @@ use weft_model::NodeId;
 use weft_model::digest::sha256_parts;
 use weft_model::objects::{Details, Engine, Labels};
 
+use self::mounts::Mount;
+
 /// State of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inspected {
@@ -22,6 +25,7 @@ pub struct Inspected {
     /// Process id, while the container runs.
     pub pid: Option<u32>,
     pub details: Details,
+    pub mounts: Vec<Mount>,
 }
 
 /// Event of a container, with its id.
@@ -42,6 +46,8 @@ struct Answer {
     state: State,
     #[serde(rename = "Config", default)]
     config: Config,
+    #[serde(rename = "Mounts", default)]
+    mounts: Option<Vec<Mount>>,
 }
 
 #[derive(Deserialize)]
@@ -120,21 +126,33 @@ pub fn is_container(text: &str) -> bool {
 /// Parses the output of [`inspect`].
 pub fn inspected(output: &Output) -> anyhow::Result<Inspected> {
     refuse_failure(output)?;
-    let mut all: Vec<Answer> =
-        serde_json::from_slice(&output.stdout).context("can't parse its answer")?;
+    read_inspected(&output.stdout)?
+        .pop()
+        .context("no such container")
+}
+
+/// Parses the standard output of `container inspect`, for any number of containers.
+pub fn read_inspected(stdout: &[u8]) -> anyhow::Result<Vec<Inspected>> {
+    let all: Vec<Answer> = serde_json::from_slice(stdout).context("can't parse its answer")?;
+    Ok(all.into_iter().map(from_answer).collect())
+}
+
+fn from_answer(answer: Answer) -> Inspected {
     let Answer {
         id,
         name,
         state,
         config,
-    } = all.pop().context("no such container")?;
+        mounts,
+    } = answer;
 
-    Ok(Inspected {
+    Inspected {
         details: config.details(&id, &name),
         id,
         name: name.trim_start_matches('/').to_owned(),
+        mounts: mounts.unwrap_or_default(),
         pid: (state.pid != 0).then_some(state.pid),
-    })
+    }
 }
 
 /// Command that lists the ids of all containers, including stopped ones.

@@ -248,6 +248,7 @@ impl Labelled<'_> {
                 value.parse::<Check>()?;
                 require(uses_ports || !is_in_record, NoEffect::CheckWithoutPort)
             }
+            REPLICATED_LABEL => require(value.parse::<bool>().is_ok(), NoEffect::NoBoolean),
             // Bandwidth limits have a warning of their own.
             _ if is_common(key) => Ok(()),
             SERVICE_LABEL | PUBLISH_LABEL if !may_publish => Err(NoEffect::NoRight),
@@ -263,14 +264,10 @@ impl Labelled<'_> {
                 !self.is_of_docker || has_service,
                 NoEffect::PublishWithoutService,
             ),
-            ALIAS_LABEL | NETWORK_LABEL | REPLICATED_LABEL | SHARE_MOUNTS_LABEL
-                if !self.is_of_docker =>
-            {
+            ALIAS_LABEL | NETWORK_LABEL | SHARE_MOUNTS_LABEL if !self.is_of_docker => {
                 Err(NoEffect::OnlyDocker)
             }
-            REPLICATED_LABEL | SHARE_MOUNTS_LABEL => {
-                require(value.parse::<bool>().is_ok(), NoEffect::NoBoolean)
-            }
+            SHARE_MOUNTS_LABEL => require(value.parse::<bool>().is_ok(), NoEffect::NoBoolean),
             ALIAS_LABEL => self.check_aliases(value),
             // The driver reports it, because the container may have no endpoint.
             NETWORK_LABEL => Ok(()),

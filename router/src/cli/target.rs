@@ -181,6 +181,7 @@ mod tests {
     #[test]
     fn inspected_container_has_process_and_name() {
         let inspected = |pid| Inspected {
+            mounts: Vec::new(),
             details: Default::default(),
             id: "0123abcd".to_owned(),
             name: "shop_web_1".to_owned(),

@@ -17,7 +17,7 @@ use weft_host::publish::Publisher;
 use weft_host::publish::admission::Starter;
 use weft_model::Label;
 use weft_model::compose::{Dependencies, Moved};
-use weft_model::objects::{PUBLISH_LABEL, write_container_ports};
+use weft_model::objects::{PUBLISH_LABEL, default_network, write_container_ports};
 
 use super::order::{needs_healthy, stages};
 use super::snapshot::Snapshot;
@@ -115,7 +115,10 @@ impl Move {
 
             let name = &container.details.name;
             let names: Vec<Label> = Label::near(name).into_iter().collect();
-            let admitted = publisher.admit(&names, &labels, Starter::Holder).await;
+            // In a project, the network does not matter for ports.
+            let admitted = publisher
+                .admit(&names, &default_network(), &labels, Starter::Holder)
+                .await;
             admitted.map_err(|error| {
                 ApiError::conflict(format!("can't move container {name}: {}", error.0.text))
             })?;

@@ -130,6 +130,9 @@ impl Attacher {
                 let mut details = inspected.details;
                 details.labels.extend(requested.labels.clone());
                 details.created = requested.created;
+                let has_data =
+                    tokio::task::spawn_blocking(|| engine::mounts::has_data(inspected.mounts));
+                details.has_data = has_data.await.unwrap_or(true);
                 self.update_details(id, details);
             }
             (Err(error), Some(_)) => {

@@ -34,14 +34,14 @@ impl Attacher {
             Some(_) => Starter::Cni,
             None => Starter::Plain,
         };
-        self.publisher
-            .admit(&request.names, &request.labels, starter)
-            .await?;
-
         let network = match &request.network {
             Some(network) => network.clone(),
             None => default_network(),
         };
+        self.publisher
+            .admit(&request.names, &network, &request.labels, starter)
+            .await?;
+
         self.register(&request.names, network, request.ip, &request.labels)
             .await
     }
@@ -54,7 +54,12 @@ impl Attacher {
     ) -> Result<Endpoint, ApiError> {
         let _ports = self.lock_ports(&wanted.labels).await;
         self.publisher
-            .admit(&wanted.names, &wanted.labels, Starter::Plain)
+            .admit(
+                &wanted.names,
+                &wanted.network,
+                &wanted.labels,
+                Starter::Plain,
+            )
             .await?;
         self.register(&wanted.names, wanted.network, ip, &wanted.labels)
             .await
@@ -75,7 +80,12 @@ impl Attacher {
         ports.retain(|port| !known.is_some_and(|known| known.contains(port)));
         added.set_published_ports(&ports);
         self.publisher
-            .admit(&wanted.names, &added.labels, Starter::Plain)
+            .admit(
+                &wanted.names,
+                &wanted.network,
+                &added.labels,
+                Starter::Plain,
+            )
             .await?;
 
         let command = Command::Describe {

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 
 use weft_model::Label;
+use weft_model::NetworkName;
 use weft_model::objects::{
-    ClosedPorts, ContainerPorts, Obstacle, PortError, Published, PublishedPort, ServiceSpec,
-    published_ports_text, read_container_ports,
+    ClosedPorts, ContainerPorts, Endpoint, Obstacle, PortError, Published, PublishedPort,
+    ServiceSpec, default_network, published_ports_text, read_container_ports,
 };
 use weft_model::ports::{Rejection, admit, newcomer};
 use weft_model::view::{View, node_name};
@@ -64,21 +65,26 @@ impl Publisher {
     pub async fn admit(
         &self,
         names: &[Label],
+        network: &NetworkName,
         labels: &BTreeMap<String, String>,
         starter: Starter,
     ) -> Result<(), ApiError> {
         let view = self.core.current_view()?;
-        match self.try_ports(&view, Some(names), labels, starter).await {
+        match self
+            .try_ports(&view, Some((names, network)), labels, starter)
+            .await
+        {
             Err(error) if !error.is_undecided() => Err(error.into_api()),
             _ => Ok(()),
         }
     }
 
-    /// Checks the ports in these labels. `names`: `None` if the engine will report them later.
+    /// Checks the ports in these labels. `identity` has the container's names and network, unless
+    /// the engine will report the names later.
     pub async fn try_ports(
         &self,
         view: &View,
-        names: Option<&[Label]>,
+        identity: Option<(&[Label], &NetworkName)>,
         labels: &BTreeMap<String, String>,
         starter: Starter,
     ) -> Result<(), AdmissionError> {
@@ -87,7 +93,11 @@ impl Publisher {
         };
         let ports = read_container_ports(label)?;
 
-        let container = newcomer(view, names, labels.clone());
+        let (names, network) = identity.unzip();
+        let container = Endpoint {
+            network: network.cloned().unwrap_or_else(default_network),
+            ..newcomer(view, names, labels.clone())
+        };
         let facts = self.server.lock().await.publishing().facts(view);
         let verdict = admit(view, &facts, &container, is_here);
 

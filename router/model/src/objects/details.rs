@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ALLOW_FROM_LABEL, CHECK_LABEL, Condition, Endpoint, LIMIT_LABELS, Lineage, MAX_LABEL_PART,
-    Object, POD_NAMESPACE_LABEL, POD_UID_LABEL, PROJECT_LABEL, REPORT_LABELS, SCHEDULER_LABEL,
-    SLOW_START_LABEL, WEIGHT_LABEL,
+    Object, POD_NAMESPACE_LABEL, POD_UID_LABEL, PROJECT_LABEL, REPLICATED_LABEL, REPORT_LABELS,
+    SCHEDULER_LABEL, SLOW_START_LABEL, WEIGHT_LABEL,
 };
 
 pub type Labels = BTreeMap<String, String>;
@@ -51,6 +51,9 @@ pub struct Details {
     pub image_id: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_paused: bool,
+    /// It stores data on its host. Never set in a Compose project, whose homes record that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_data: bool,
     /// Running containers that share this one's network namespace.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sidecars: Vec<Sidecar>,
@@ -79,7 +82,7 @@ pub fn common_labels() -> impl Iterator<Item = &'static str> {
     LIMIT_LABELS
         .into_iter()
         .chain([CHECK_LABEL, WEIGHT_LABEL, ALLOW_FROM_LABEL])
-        .chain([SCHEDULER_LABEL, SLOW_START_LABEL])
+        .chain([SCHEDULER_LABEL, SLOW_START_LABEL, REPLICATED_LABEL])
 }
 
 pub fn label_bytes(labels: &Labels) -> usize {
@@ -138,6 +141,7 @@ impl Details {
         labels.retain(|key, _| is_interpreted(key) || identity.contains(&key.as_str()));
         endpoint.labels = labels.into();
         endpoint.set_details_revision(self.revision);
+        endpoint.set_has_data(self.has_data);
 
         let report_sizes = reports
             .iter()

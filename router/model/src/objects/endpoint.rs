@@ -304,6 +304,16 @@ impl Endpoint {
         self.labels.fields().project.as_deref()
     }
 
+    /// See [`Details::has_data`](super::Details::has_data).
+    pub fn has_data(&self) -> bool {
+        self.labels.fields().has_data
+    }
+
+    /// Whether its label says that its namesakes have the same data.
+    pub fn is_replicated(&self) -> bool {
+        self.labels.fields().is_replicated
+    }
+
     /// Revision of its [`Details`](super::Details). `None` while the container is stopped or not
     /// yet described, and on older hosts.
     pub fn details_revision(&self) -> Option<u64> {

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Published, Span};
+use super::{PortPool, Published, Span};
 use crate::{Label, ServiceName, wire};
 
 /// Ports that the writer serves only for one application (kind 133).
@@ -26,7 +26,8 @@ pub struct PortReservation {
 pub enum Application {
     /// A Compose project, on any host.
     Project(String),
-    /// Containers without a project that have one of these names.
+    /// Containers without a project that have one of these names. A name that is the tag of a
+    /// [`PortPool`] restricts them to that pool.
     Containers(BTreeSet<Label>),
     /// A service that containers declare by a label.
     Service(ServiceName),
@@ -38,7 +39,14 @@ impl Application {
     /// Whether both are the same application.
     pub fn is(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Containers(names), Self::Containers(others)) => !names.is_disjoint(others),
+            (Self::Containers(names), Self::Containers(others)) => {
+                let [own, other] =
+                    [names, others].map(|all| all.iter().find(|n| PortPool::is_tag(n)));
+                names
+                    .intersection(others)
+                    .any(|name| !PortPool::is_tag(name))
+                    && own.zip(other).is_none_or(|(own, other)| own == other)
+            }
             (Self::Program(_), Self::Program(_)) => true,
             _ => self == other,
         }
@@ -50,7 +58,8 @@ impl fmt::Display for Application {
         match self {
             Self::Project(name) => write!(f, "project {}", name.escape_debug()),
             Self::Containers(names) => {
-                let names: Vec<&str> = names.iter().map(Label::as_str).collect();
+                let names = names.iter().filter(|name| !PortPool::is_tag(name));
+                let names: Vec<&str> = names.map(Label::as_str).collect();
                 write!(f, "container {}", names.join("/"))
             }
             Self::Service(name) => write!(f, "service {name}"),

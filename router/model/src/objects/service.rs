@@ -9,6 +9,7 @@ mod choice;
 mod connections;
 mod container_ports;
 mod declared;
+mod port_pool;
 mod ports;
 mod project_vip;
 mod rules;
@@ -36,6 +37,7 @@ pub use declared::{
     CHECK_LABEL, PORTS_LABEL, SERVICE_LABEL, declared_check, declared_selector, declared_services,
     is_declared, read_declared_ports,
 };
+pub use port_pool::PortPool;
 pub(super) use ports::parse_port;
 pub use ports::{
     ForwardedPorts, PortError, PortFault, Publish, Published, PublishedAt, PublishedPort,
@@ -292,20 +294,23 @@ impl Service {
             return vip.selects(endpoint);
         }
         // Containers that publish the same port aren't necessarily replicas of each other.
-        if self.is_of_containers() && !self.has_name_and_project_of(endpoint) {
+        if self.is_of_containers() && !self.is_group_of(endpoint) {
             return false;
         }
 
         selector.iter().all(|(key, value)| {
             endpoint.labels.get(key) == Some(value)
+                || (key == port_pool::POOL_KEY && self.is_of_containers())
                 || (key == PUBLISH_LABEL && container_ports::publishes_all(endpoint, value))
         })
     }
 
-    fn has_name_and_project_of(&self, endpoint: &Endpoint) -> bool {
+    fn is_group_of(&self, endpoint: &Endpoint) -> bool {
         let ServiceSpec { name, selector, .. } = &self.spec;
         let has_name = endpoint.names.contains(name) || endpoint.called() == *name;
-        has_name && endpoint.project() == selector.get(PROJECT_LABEL).map(String::as_str)
+        has_name
+            && endpoint.project() == selector.get(PROJECT_LABEL).map(String::as_str)
+            && endpoint.port_pool().in_selector().as_ref() == selector.get(port_pool::POOL_KEY)
     }
 }
 

@@ -6,7 +6,8 @@ use std::sync::{Arc, OnceLock};
 
 use super::HostFacts;
 use crate::objects::{
-    Application, Endpoint, ForwardedPorts, PROJECT_LABEL, PortReservation, Published, Service, Span,
+    Application, Endpoint, ForwardedPorts, PROJECT_LABEL, PortPool, PortReservation, Published,
+    Service, Span,
 };
 use crate::view::View;
 use crate::{Label, NodeId};
@@ -178,9 +179,15 @@ impl<'a> Claimant<'a> {
     pub fn is_rival_of(&self, other: &Self) -> bool {
         let is_replica = |own: &&Endpoint| {
             let mut others = other.containers().iter();
-            others.any(|e| e.id == own.id || e.is_replica_of(own))
+            others.any(|e| e.id == own.id || e.shares_ports_with(own))
         };
         !self.containers().iter().any(is_replica)
+    }
+
+    /// Whether both are containers with a name in common, in the same project or in none.
+    pub(super) fn has_name_of(&self, other: &Self) -> bool {
+        let is_namesake = |own: &&Endpoint| other.containers().iter().any(|e| e.is_replica_of(own));
+        self.service.is_of_containers() && self.containers().iter().any(is_namesake)
     }
 
     /// Whether a container on a host that is down publishes the reserved ports at their address.
@@ -204,10 +211,30 @@ impl<'a> Claimant<'a> {
                 names.insert(name.clone());
             }
         }
+        names.extend(
+            self.pool()
+                .filter(|pool| *pool != PortPool::Common)
+                .map(|pool| pool.tag()),
+        );
         Application::Containers(names)
     }
 
-    /// Like [`Application::is`] for [`Self::application`], but allocates nothing. Each contested or
+    /// Like [`Self::application`], but also keeps out the namesakes of [`PortPool::Common`].
+    pub(super) fn application_without_namesakes(&self) -> Application {
+        let mut application = self.application();
+        if let Application::Containers(names) = &mut application {
+            names.extend(self.pool().map(|pool| pool.tag()));
+        }
+        application
+    }
+
+    fn pool(&self) -> Option<PortPool> {
+        self.containers()
+            .first()
+            .map(|container| container.port_pool())
+    }
+
+    /// Like [`Application::is`] for [`Self::application`], but cheaper. Each contested or
     /// reserved port asks this several times.
     pub(super) fn is(&self, application: &Application) -> bool {
         let is_of_containers = self.service.is_of_containers();
@@ -218,6 +245,7 @@ impl<'a> Claimant<'a> {
                 is_of_containers
                     && self.project().is_none()
                     && self.names().any(|name| names.contains(name))
+                    && self.pool().is_none_or(|pool| pool.fits(names))
             }
             Application::Program(_) => false,
         }

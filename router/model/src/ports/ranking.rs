@@ -150,6 +150,24 @@ impl<'c, 'a> Contest<'c, 'a> {
             return (!is_held).then_some(part);
         }
 
+        // A reservation for a name would not keep out a namesake with other data.
+        let is_namesake = |rival: &Claimant<'_>| rival.has_name_of(&winner.by);
+        if matches!(application, Application::Containers(_))
+            && rivals.clone().any(|rival| is_namesake(rival))
+        {
+            let own = winner.by.application_without_namesakes();
+            let is_exclusive = |holder| {
+                !rivals
+                    .clone()
+                    .any(|rival| is_namesake(rival) && rival.is(holder))
+            };
+            let is_held = is_reserved
+                && self.reservation.is_some_and(|r| {
+                    r.holder == own || (winner.by.is(&r.holder) && is_exclusive(&r.holder))
+                });
+            return (!is_held).then_some(own);
+        }
+
         let takes_over = self
             .reservation
             .is_some_and(|r| !holds(&winner.by, &r.holder));
@@ -191,5 +209,6 @@ fn tiebreak<'a>(claim: &Claim<'a>) -> impl Ord + use<'a> {
         &service.spec.name,
         service.spec.selector.get(PUBLISH_LABEL),
         claim.by.project(),
+        &service.spec.selector,
     )
 }

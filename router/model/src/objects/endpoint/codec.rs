@@ -27,10 +27,10 @@ use crate::objects::{
     DETAILS_LABEL, ENGINE_HEALTH_LABEL, EPHEMERAL_LABEL, External, GROUPS_LABEL, Groups,
     HEALTH_LABEL, Health, HealthState, LIMIT_MULTICAST_LABEL, LOCAL_PORTS_LABEL, Labels,
     LimitError, Limits, Listeners, OutsideTarget, PORTS_LABEL, PUBLISH_LABEL, PortError, Probe,
-    PublicKey, Rate, SCHEDULER_LABEL, SERVICE_LABEL, SLOW_START_LABEL, Scheduling, Selector,
-    ServicePort, Span, TargetState, WEIGHT_LABEL, parse_host_port, parse_slow_start,
-    published_ports_text, read_allow_from, read_container_ports, read_declared_ports,
-    write_container_ports, write_host_ports,
+    PublicKey, REPLICATED_LABEL, Rate, SCHEDULER_LABEL, SERVICE_LABEL, SLOW_START_LABEL,
+    Scheduling, Selector, ServicePort, Span, TargetState, WEIGHT_LABEL, parse_host_port,
+    parse_slow_start, published_ports_text, read_allow_from, read_container_ports,
+    read_declared_ports, write_container_ports, write_host_ports,
 };
 use crate::underlay::{HostName, NAMES_LABEL};
 use crate::{EndpointId, Label, PodId};
@@ -39,6 +39,7 @@ const DOCKER_API_LABEL: &str = "weft.docker-api";
 const NETWORK_POLICY_LABEL: &str = "weft.network-policy";
 /// `ID@ADDRESS` of the endpoint that has the names of the same container.
 const SECOND_OF_LABEL: &str = "weft.second-of";
+const DATA_LABEL: &str = "weft.data";
 const OUTSIDE_LABEL: &str = "weft.outside";
 const LAN_LABEL: &str = "weft.lan";
 /// Subnets of a LAN inside the cluster's range. Version 0.4.0 must not read them: it would give
@@ -88,6 +89,8 @@ pub(super) struct Fields {
     pub(super) is_pod: bool,
     pub(super) pod_id: Option<PodId>,
     pub(super) project: Option<String>,
+    pub(super) has_data: bool,
+    pub(super) is_replicated: bool,
     pub(super) full_names: Vec<String>,
     pub(super) details_revision: Option<u64>,
     pub(super) second_of: Option<(EndpointId, Ipv4Addr)>,
@@ -132,6 +135,8 @@ impl Fields {
             is_pod: labels.contains_key(POD_LABEL),
             pod_id: decode_pod_id(labels),
             project: labels.get(PROJECT_LABEL).cloned(),
+            has_data: labels.contains_key(DATA_LABEL),
+            is_replicated: parse(labels, REPLICATED_LABEL).unwrap_or_default(),
             full_names: parse_list(labels, FULL_NAMES_LABEL),
             details_revision: text(labels, DETAILS_LABEL)
                 .and_then(|hex| u64::from_str_radix(hex, 16).ok()),
@@ -332,6 +337,11 @@ impl Endpoint {
             self.set_local_ports(&ports);
             self.labels.set(PUBLISH_LABEL, Some(String::new()));
         }
+    }
+
+    pub fn set_has_data(&mut self, has_data: bool) {
+        self.labels
+            .set(DATA_LABEL, has_data.then(|| "true".to_owned()));
     }
 
     pub(super) fn clear_declared_service(&mut self) {

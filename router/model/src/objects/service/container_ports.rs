@@ -2,7 +2,7 @@
 //! of the endpoint: so all versions keep them, and they are removed with the container.
 //!
 //! Containers that publish the same ports share them if they have a name in common and belong to
-//! the same compose project (or to none). Each such group becomes a service without a record. All
+//! the same compose project (or to none) and [`PortPool`]. Each such group becomes a service without a record. All
 //! these services have one virtual address, which no endpoint and no other service can have.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +10,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
 
+use super::port_pool::{POOL_KEY, PortPool};
 use super::ports::{
     MAX_MOVED, MAX_PER_CONTAINER, PortError, PortFault, parse_addr, parse_span, split_proto,
 };
@@ -284,6 +285,7 @@ struct Group<'a> {
     /// Text of `ports`.
     label: String,
     project: Option<&'a str>,
+    pool: PortPool,
     ports: Vec<ContainerPorts>,
     stays_on_host: bool,
     /// One of the containers is on another host, and is no pod.
@@ -296,7 +298,7 @@ fn groups<'a>(me: &NodeId, endpoints: &'a [Endpoint]) -> BTreeSet<Group<'a>> {
     for &(endpoint, ports) in &requests {
         for name in &endpoint.names {
             *sharing
-                .entry((endpoint.project(), name, ports))
+                .entry((endpoint.project(), endpoint.port_pool(), name, ports))
                 .or_default() += 1;
         }
     }
@@ -307,9 +309,12 @@ fn groups<'a>(me: &NodeId, endpoints: &'a [Endpoint]) -> BTreeSet<Group<'a>> {
     for (endpoint, ports) in requests {
         // Use the name that most containers share, and the first of several such names.
         let names = endpoint.names.iter().rev();
-        let name = names.max_by_key(|name| sharing[&(endpoint.project(), *name, ports)]);
+        let pool = endpoint.port_pool();
+        let name =
+            names.max_by_key(|name| sharing[&(endpoint.project(), pool.clone(), *name, ports)]);
         let key = (
             endpoint.project(),
+            pool,
             name.cloned().unwrap_or_else(|| endpoint.called()),
             ports,
             ports.stay_on_host_of(endpoint),
@@ -320,16 +325,15 @@ fn groups<'a>(me: &NodeId, endpoints: &'a [Endpoint]) -> BTreeSet<Group<'a>> {
     }
 
     let mut shared: BTreeMap<_, Vec<ContainerPorts>> = BTreeMap::new();
-    for ((project, name, ports, stays_on_host), members) in members {
+    for ((project, pool, name, ports, stays_on_host), members) in members {
         shared
-            .entry((project, name, members, stays_on_host))
+            .entry((project, pool, name, members, stays_on_host))
             .or_default()
             .push(ports);
     }
 
-    let groups = shared
-        .into_iter()
-        .map(|((project, name, members, stays_on_host), ports)| Group {
+    let groups = shared.into_iter().map(
+        |((project, pool, name, members, stays_on_host), ports)| Group {
             is_joining: members.iter().all(|(id, ..)| joining.contains(id)),
             is_elsewhere: !members.iter().any(|(_, is_here, ..)| *is_here),
             has_remote_container: members
@@ -346,8 +350,10 @@ fn groups<'a>(me: &NodeId, endpoints: &'a [Endpoint]) -> BTreeSet<Group<'a>> {
                 .collect::<Vec<_>>()
                 .join(","),
             project,
+            pool,
             ports,
-        });
+        },
+    );
     groups.collect()
 }
 
@@ -386,7 +392,8 @@ pub(crate) fn services_of_containers(
     for (group, mut placed, moving) in parts {
         let mut left = Vec::new();
         for ports in moving {
-            let owner = format!("{}/{}", group.project.unwrap_or_default(), group.name);
+            let pool = group.pool.in_selector().unwrap_or_default();
+            let owner = format!("{}/{}{pool}", group.project.unwrap_or_default(), group.name);
             match shared.relocate(ports, &owner) {
                 Some(port) => placed.push(port),
                 None => left.push(ports.behind(ports.port)),
@@ -415,6 +422,7 @@ pub(crate) fn service_of_container(container: &Endpoint, vip: Ipv4Addr) -> Servi
         name: container.called(),
         label: write_container_ports(ports),
         project: container.project(),
+        pool: container.port_pool(),
         ports: ports.to_vec(),
         stays_on_host: false,
         has_remote_container: false,
@@ -460,7 +468,9 @@ impl Group<'_> {
     fn is(&self, application: &Application) -> bool {
         match application {
             Application::Project(name) => self.project == Some(name),
-            Application::Containers(names) => self.project.is_none() && names.contains(&self.name),
+            Application::Containers(names) => {
+                self.project.is_none() && names.contains(&self.name) && self.pool.fits(names)
+            }
             Application::Service(_) | Application::Program(_) => false,
         }
     }
@@ -473,6 +483,12 @@ impl Group<'_> {
             spec.selector
                 .insert(PROJECT_LABEL.to_owned(), project.to_owned());
         }
+
+        spec.selector.extend(
+            self.pool
+                .in_selector()
+                .map(|pool| (POOL_KEY.to_owned(), pool)),
+        );
 
         if self.stays_on_host {
             spec.choice = Some(Choice {
@@ -554,6 +570,36 @@ mod tests {
         assert_eq!(
             services.iter().map(behind).collect::<Vec<_>>(),
             [vec![1, 2], vec![3]]
+        );
+    }
+
+    #[test]
+    fn only_containers_of_one_network_without_data_share_a_port_by_name() {
+        let groups = |containers: [(&str, bool, bool); 2]| {
+            let mut endpoints =
+                [ME, OTHER].map(|node| container(node.0[0], node, "db", "5432:5432"));
+            for (endpoint, (network, has_data, is_replicated)) in
+                endpoints.iter_mut().zip(containers)
+            {
+                endpoint.network = network.parse().unwrap();
+                endpoint.set_has_data(has_data);
+                endpoint
+                    .labels
+                    .insert("weft.replicated".to_owned(), is_replicated.to_string());
+            }
+            let services = services_of_containers(&ME, VIP, &endpoints, &[]).here;
+            let sizes = services
+                .iter()
+                .map(|s| endpoints.iter().filter(|e| s.selects(e)).count());
+            sizes.collect::<Vec<_>>()
+        };
+        assert_eq!(groups([("a", false, false); 2]), [2]);
+        assert_eq!(groups([("a", true, true), ("b", true, true)]), [2]);
+        assert_eq!(groups([("a", false, false), ("b", false, false)]), [1, 1]);
+        assert_eq!(groups([("default", true, false); 2]), [1, 1]);
+        assert_eq!(
+            groups([("default", true, false), ("default", false, false)]),
+            [1, 1]
         );
     }
 

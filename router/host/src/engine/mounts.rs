@@ -2,13 +2,25 @@
 
 use std::path::Path;
 
+use serde::Deserialize;
 use weft_compose::mounts::is_data_directory;
-use weft_host::engine::summary::DataMount;
 
-use super::inspected::Mount;
+use super::summary::DataMount;
+
+/// A mount as Docker and podman report it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct Mount {
+    pub r#type: String,
+    pub source: String,
+    /// Name of a volume.
+    pub name: String,
+    #[serde(rename = "RW")]
+    pub is_writable: bool,
+}
 
 /// Blocks.
-pub(super) fn with_data(mounts: Vec<Mount>, project: &Path) -> Vec<DataMount> {
+pub fn with_data(mounts: Vec<Mount>, project: &Path) -> Vec<DataMount> {
     let writable = mounts.into_iter().filter(|mount| mount.is_writable);
     let found = writable.filter_map(|mount| {
         let volume = match mount.r#type.as_str() {
@@ -22,6 +34,11 @@ pub(super) fn with_data(mounts: Vec<Mount>, project: &Path) -> Vec<DataMount> {
         })
     });
     found.collect()
+}
+
+/// Whether a container outside of a Compose project stores data on its host. Blocks.
+pub fn has_data(mounts: Vec<Mount>) -> bool {
+    !with_data(mounts, Path::new("")).is_empty()
 }
 
 #[cfg(test)]
