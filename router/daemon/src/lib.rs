@@ -89,6 +89,8 @@ struct Setup {
     cipher: &'static str,
     warnings: Vec<DaemonWarning>,
     state_dir: PathBuf,
+    /// When the host was upgraded to 0.8.0, in seconds since 1970. 0 if it had no earlier release.
+    upgraded_at: u64,
     original: lifecycle::backup::Original,
     /// Flags and environment variables, for the next daemon.
     requested: Options,

@@ -14,6 +14,7 @@ mod start;
 mod state;
 pub(crate) mod stop;
 pub(crate) mod stored;
+mod upgraded;
 mod watchdog;
 
 pub use choice::other_cluster;

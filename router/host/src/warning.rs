@@ -20,6 +20,7 @@ use serde_json::Value;
 use weft_compose::warning::ProjectWarning;
 use weft_kernel::KernelWarning;
 use weft_model::control::Warning;
+use weft_model::ended_access::EndedAccess;
 use weft_model::objects::{ClosedPorts, Liveness, Member, Rate, UPGRADE_STOPPED};
 use weft_model::view::{Blocked, View, node_name};
 use weft_model::waits::{Usage, Wait};
@@ -172,6 +173,8 @@ pub enum DaemonWarning {
         #[serde(flatten)]
         usage: Usage,
     },
+    /// The upgrade to 0.8.0 has closed a path to a container that is older than it.
+    AccessEnded(EndedAccess),
     #[serde(untagged)]
     Policy(PolicyWarning),
     #[serde(untagged)]
@@ -411,6 +414,7 @@ impl Display for DaemonWarning {
                 since,
                 containers,
             } => write_host_down(f, node, *since, *containers),
+            DaemonWarning::AccessEnded(access) => write!(f, "since the upgrade, {access}"),
             DaemonWarning::Policy(warning) => warning.fmt(f),
             DaemonWarning::Project(warning) => warning.fmt(f),
             DaemonWarning::Stack(warning) => warning.fmt(f),

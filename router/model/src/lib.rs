@@ -14,6 +14,7 @@ pub mod compose;
 pub mod control;
 pub mod diagnostics;
 pub mod digest;
+pub mod ended_access;
 mod error_kind;
 pub mod events;
 pub mod explain;

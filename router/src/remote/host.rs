@@ -78,6 +78,8 @@ pub(super) struct Status {
     pub(super) port: u16,
     pub(super) host_ip: Option<std::net::Ipv4Addr>,
     pub(super) nodes_alive: usize,
+    #[serde(default)]
+    pub(super) nodes: usize,
     pub(super) pid: u32,
     #[serde(default)]
     pub(super) version: String,

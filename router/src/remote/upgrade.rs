@@ -1,6 +1,7 @@
 //! `weft upgrade`: upgrades hosts one after the other, and restores the old program if a host
 //! has problems afterwards.
 
+mod access;
 mod baseline;
 mod files;
 mod levels;
@@ -13,7 +14,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, bail};
 use clap::Args;
-use weft_model::command;
+use clap::builder::PossibleValuesParser;
+use weft_model::{command, ended_access};
 
 use self::baseline::Baseline;
 use self::files::{conclude, copy, digest, digests, exists, link, save_running, version};
@@ -45,6 +47,9 @@ breaking connections, and continues once that host sees as many nodes as before 
 finds no new failure of weft. Otherwise, the old program is restored, and the other hosts are not
 changed. Other new warnings are only printed.
 
+If the new version closes paths that containers have now, it lists them first, and goes on only
+with --accept.
+
 Examples:
   weft upgrade --on root@h1,root@h2            to the version of this program
   weft upgrade --on h1 --program ./weft        to another program
@@ -63,8 +68,15 @@ pub(crate) struct UpgradeArgs {
     /// Prefix that was given to `weft install` [default: /usr/local or /opt]
     #[arg(long, value_name = "DIR")]
     prefix: Option<String>,
-    /// Continue despite the finding of `weft doctor` with this code (may be repeated)
-    #[arg(long, value_name = "CODE", value_parser = baseline::FAILURES)]
+    /// Continue although the listed paths end, or despite the finding of `weft doctor` with this
+    /// code (may be repeated)
+    #[arg(
+        long,
+        value_name = "CODE",
+        num_args = 0..=1,
+        default_missing_value = ended_access::CODE,
+        value_parser = PossibleValuesParser::new(baseline::FAILURES.into_iter().chain([ended_access::CODE]))
+    )]
     accept: Vec<String>,
     #[command(flatten)]
     json: JsonFlag,
@@ -90,14 +102,7 @@ pub(crate) fn upgrade(args: &UpgradeArgs, variables: Variables) -> anyhow::Resul
         }
     }
 
-    for host in &hosts {
-        // A host without an answer gets its error when it is its turn.
-        if let Ok(Some(status)) = host.status()
-            && let Some(why) = obstacle(host, &status, args)
-        {
-            bail!("{}: nothing was changed, because {why}", host.name);
-        }
-    }
+    check_hosts(&hosts, args)?;
 
     let mut rows = Vec::new();
     for host in &mut hosts {
@@ -122,6 +127,35 @@ pub(crate) fn upgrade(args: &UpgradeArgs, variables: Variables) -> anyhow::Resul
 
     show::data(args.json.json, &rows, |rows| super::table_of(rows));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Refuses before any host is changed.
+fn check_hosts(hosts: &[Host<'_>], args: &UpgradeArgs) -> anyhow::Result<()> {
+    // A host without an answer gets its error when it is its turn.
+    let running = hosts
+        .iter()
+        .filter_map(|host| Some((host, host.status().ok()??)));
+    let running: Vec<_> = running.collect();
+    for (host, status) in &running {
+        if let Some(why) = obstacle(host, status, args) {
+            bail!("{}: nothing was changed, because {why}", host.name);
+        }
+    }
+    if args.back || args.accept.iter().any(|code| code == ended_access::CODE) {
+        return Ok(());
+    }
+
+    let ending = access::ending(&running).context("nothing was changed")?;
+    if !ending.is_empty() {
+        let lines: String = ending
+            .iter()
+            .map(|access| format!("\n  * {access}"))
+            .collect();
+        bail!(
+            "nothing was changed, because after the upgrade{lines}\nto continue despite this, add: --accept"
+        );
+    }
+    Ok(())
 }
 
 fn obstacle(host: &Host<'_>, status: &Status, args: &UpgradeArgs) -> Option<String> {

@@ -17,6 +17,7 @@ use weft_host::warning::{DaemonWarning, hosts_down};
 use weft_inspect::uplinks;
 use weft_model::NodeId;
 use weft_model::control::{Status, TokenReply, TokenRequest};
+use weft_model::ended_access::ended_access;
 use weft_model::objects::{
     AfterTheft, EndpointRow, LevelRequest, NameRow, NetworkRow, NodeRow, Rekeying, RemoveRequest,
     Removed, Service, ServiceRow,
@@ -63,6 +64,7 @@ impl Daemon {
         others.extend(of_pods.into_iter().map(DaemonWarning::Stack));
         others.extend(relays.warnings());
 
+        others.extend(self.ended_access(&view));
         others.extend(self.names.warnings(&view));
         others.extend(self.multicast.warnings(&view));
         others.extend(hosts_down(&view, |host| self.event_log.down_since(host)));
@@ -77,6 +79,17 @@ impl Daemon {
             questions: self.names.questions(),
         };
         Ok(status(&view, &self.setup, parts))
+    }
+
+    /// Covers this host's containers from before its upgrade. Later ones never had those paths.
+    fn ended_access(&self, view: &View) -> Vec<DaemonWarning> {
+        let attachments = self.containers.attachments();
+        let older = view.own_endpoints().filter(|container| {
+            let details = attachments.details(&container.id);
+            details.is_some_and(|details| details.created < self.setup.upgraded_at)
+        });
+        let ended = ended_access(view, view.members.len(), older);
+        ended.into_iter().map(DaemonWarning::AccessEnded).collect()
     }
 
     async fn limit_warnings(&self, view: &View) -> Vec<DaemonWarning> {

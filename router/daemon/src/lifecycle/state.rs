@@ -26,6 +26,7 @@ use weft_model::{NodeId, Secret, command};
 use super::machine::{BOARD, MACHINE, Machine};
 use super::membership;
 use super::membership::MEMBER;
+use super::upgraded::UPGRADED;
 use crate::service;
 
 /// File that only one daemon can lock.
@@ -44,7 +45,7 @@ pub(super) const RESTORED: &str = "restored";
 pub(crate) const HOST_STATE: &str = "host-state.json";
 
 /// All files that weft keeps in its state directory.
-const FILES: [&str; 18] = [
+const FILES: [&str; 19] = [
     RESTORED,
     REPLACED,
     LOCK,
@@ -53,6 +54,7 @@ const FILES: [&str; 18] = [
     MACHINE,
     BOARD,
     MEMBER,
+    UPGRADED,
     DATABASE,
     HOST_STATE,
     weft_host::external::DEVICES_FILE,
@@ -65,7 +67,7 @@ const FILES: [&str; 18] = [
     weft_kubernetes::saved::FILE,
 ];
 /// Files with the node's identity and data, which `weft reset` removes.
-const FORGOTTEN: [&str; 16] = [
+const FORGOTTEN: [&str; 17] = [
     RESTORED,
     REPLACED,
     IDENTITY,
@@ -73,6 +75,7 @@ const FORGOTTEN: [&str; 16] = [
     MACHINE,
     BOARD,
     MEMBER,
+    UPGRADED,
     DATABASE,
     HOST_STATE,
     weft_host::external::DEVICES_FILE,

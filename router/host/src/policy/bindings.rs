@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tracing::info;
 use weft_core::node::Command;
 use weft_model::view::View;
 
@@ -31,8 +32,11 @@ pub async fn watch(core: Core) {
         if !is_due {
             passes.repeat_at(due);
         }
-        if let Err(error) = store(&core, &view, !(is_due && is_substitute(&view))).await {
-            passes.fail(format!("can't store the binding of a name: {}", error.0));
+        let substitutes = is_due && is_substitute(&view);
+        match store(&core, &view, !substitutes).await {
+            Ok(()) if substitutes => info!("bound a name in place of the host that wrote it"),
+            Ok(()) => {}
+            Err(error) => passes.fail(format!("can't store the binding of a name: {}", error.0)),
         }
     }
 }

@@ -50,7 +50,7 @@ impl Classified for DaemonWarning {
             | Self::NameUnresolved { .. }
             | Self::RelaysFull { port: None, .. }
             | Self::UdpClientsFull { port: None, .. } => Class::WARNING,
-            Self::NodeDrained => Class::NOTE,
+            Self::NodeDrained | Self::AccessEnded(_) => Class::NOTE,
             Self::PortException { ports, .. } => Class::WARNING.about(SubjectKind::Port, ports),
             Self::Policy(warning) => warning.class(),
             Self::Stack(warning) => warning.class(),

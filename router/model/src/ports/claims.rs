@@ -185,7 +185,7 @@ impl<'a> Claimant<'a> {
     }
 
     /// Whether both are containers with a name in common, in the same project or in none.
-    pub(super) fn has_name_of(&self, other: &Self) -> bool {
+    pub(super) fn has_name_of(&self, other: &Claimant<'_>) -> bool {
         let is_namesake = |own: &&Endpoint| other.containers().iter().any(|e| e.is_replica_of(own));
         self.service.is_of_containers() && self.containers().iter().any(is_namesake)
     }

@@ -1,6 +1,8 @@
 //! Several networks: created on one host, used on all, and separated except for services; full ones
 //! and removed ones.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 use weft_lab::{Container, Host, Lab};
 
@@ -170,6 +172,81 @@ fn nothing_enters_or_leaves_an_internal_network() {
     let publish = ["run", "--network", "back", "-p", "9090:80", "--", "true"];
     let refused = h1.weft(&publish);
     assert!(refused.stderr.contains("can't publish ports"), "{refused}");
+}
+
+#[test]
+fn internal_network_admits_only_its_own_host_without_a_rule() {
+    let lab = Lab::new("internal-hosts");
+    let [h1, h2] = lab.pair();
+    h1.weft(&["network", "create", "back", "--internal"]).ok();
+    known_by_all(&lab, &[h1.clone(), h2.clone()], "back");
+    let (db, web) = (h1.serve_in("back", "db"), h1.serve("web", &[]));
+    let reaches = |host: &Host, to: &str| host.tool(&["ask", "tcp", to, "--wait", "1"]).is_ok();
+    let addresses = [format!("{}:80", db.ip()), format!("[{}]:80", db.ip6())];
+
+    lab.wait("h2 reaches other networks", 20, || {
+        reaches(&h2, &format!("{}:80", web.ip()))
+    });
+    for to in &addresses {
+        lab.wait("its own host reaches db", 20, || reaches(&h1, to));
+        assert!(!reaches(&h2, to), "{to}");
+    }
+
+    let allow = "weft policy allow @host/h2 db:80";
+    let why = h2.weft(&["why", &h2.overlay_ip().to_string(), &addresses[0]]);
+    assert!(why.stdout.contains(allow), "{why}");
+    h2.paste(allow).ok();
+    for to in &addresses {
+        lab.wait("the rule admits h2", 20, || reaches(&h2, to));
+    }
+    assert!(!web.ask("tcp", &addresses[0]).is_ok());
+    h2.weft(&["policy", "rm", "@host/h2", "db:80"]).ok();
+    assert!(!reaches(&h2, &addresses[0]));
+
+    let cache = h1.serve_with(
+        "cache",
+        &["--network", "back", "--allow-from", "@host/*:80"],
+    );
+    lab.wait("the label admits h2", 20, || {
+        reaches(&h2, &format!("{}:80", cache.ip()))
+    });
+    assert!(!h1.status().to_string().contains("access-ended"));
+}
+
+#[test]
+fn namesakes_share_a_port_only_within_their_network() {
+    let lab = Lab::new("namesake-ports");
+    let [h1, h2] = lab.pair();
+    h1.weft(&["network", "create", "blue"]).ok();
+    known_by_all(&lab, &[h1.clone(), h2.clone()], "blue");
+    let start = |host: &Host, name: &str, network: &str| {
+        host.serve_with(
+            name,
+            &["--name", "db", "--network", network, "-p", "8080:80"],
+        )
+    };
+    let servers = |host: &Host| -> BTreeSet<String> {
+        (0..30)
+            .map(|_| crate::ports::server(host, "tcp", "127.0.0.1:8080"))
+            .collect()
+    };
+    let are = |host: &Host, wanted: &[&str]| servers(host).iter().eq(wanted);
+
+    let _all = [
+        start(&h1, "one", "blue"),
+        start(&h1, "two", "blue"),
+        start(&h2, "other", "default"),
+    ];
+    lab.wait("h1 knows the namesake", 20, || {
+        h1.weft(&["ps"]).ok().contains("other")
+    });
+    lab.wait("blue's containers share the port", 20, || {
+        are(&h1, &["one", "two"])
+    });
+    lab.wait("h2 serves only its own", 20, || are(&h2, &["other"]));
+
+    let refused = h1.weft(&["run", "--name", "db", "-p", "8080:80", "--", "true"]);
+    assert!(refused.stderr.contains("already published"), "{refused}");
 }
 
 #[test]

@@ -1,5 +1,6 @@
-//! `shop/web` in commands, and bare names that several projects have.
+//! `shop/web` in commands, and the application that a bare name means.
 
+use serde_json::{Value, json};
 use weft_lab::{Container, Host, Lab, hold};
 
 use crate::labels::words;
@@ -82,7 +83,7 @@ fn advice_names_the_project_so_that_a_later_namesake_stays_out() {
 }
 
 #[test]
-fn bare_name_covers_all_projects_with_a_note() {
+fn name_of_several_projects_needs_a_project_or_a_star() {
     let lab = Lab::new("qualified-notes");
     let host = lab.host("h1", &lab.subnet("a"));
     host.up(&[]);
@@ -96,11 +97,21 @@ fn bare_name_covers_all_projects_with_a_note() {
 
     let note = "web means containers of the projects blog, shop";
     weft("policy enforce default").ok();
+    let error = weft("policy allow web db:80").fails_with(1);
+    assert!(
+        error.contains("shop/web or blog/web") && error.contains("*/web"),
+        "{error}"
+    );
+    let error = weft("service create web --publish 8080:80").fails_with(1);
+    assert!(
+        error.contains("project=shop") && error.contains("*/web"),
+        "{error}"
+    );
     for line in [
-        "policy allow web db:80",
+        "policy allow */web db:80",
         "policy explain web db:80",
         "why web db:80",
-        "service create web --publish 8080:80",
+        "service create web --publish 8080:80 --select */web",
         "doctor",
     ] {
         let output = weft(line);
@@ -116,7 +127,12 @@ fn bare_name_covers_all_projects_with_a_note() {
 
     weft("service update web --select shop/web").ok();
     weft("policy allow shop/web shop/db:80").ok();
-    weft("policy rm web db:80").ok();
+    assert!(
+        weft("policy rm web db:80")
+            .fails_with(1)
+            .contains("several rules")
+    );
+    weft("policy rm */web db:80").ok();
     assert_eq!(notes(), 0);
 
     weft("service create front --port 80 --select shop/web").ok();
@@ -156,6 +172,142 @@ fn bare_name_covers_all_projects_with_a_note() {
     }
 }
 
+fn backends(host: &Host, service: &str) -> Value {
+    host.weft(&["service", "inspect", service, "--json"]).json()["backends"].clone()
+}
+
+#[test]
+fn name_without_a_container_is_bound_once_to_the_first_project() {
+    let lab = Lab::new("bound-first");
+    let [h1, h2] = lab.pair();
+    let stranger = lab.client("stranger", &lab.subnet("o"));
+    let weft = |line: &str| h1.weft(&words(line)).ok();
+    let ask = || stranger.tool(&["ask", "tcp", &format!("{}:8080", h1.v4()), "--wait", "1"]);
+    let file = "[services.web]\npublish = ['8080:80']\n[policy]\nallow = ['web db:80']\n";
+    let apply = |file: &str| {
+        h1.weft_with(&["apply", "--prune", "-"], file.as_bytes())
+            .ok()
+    };
+    apply(file);
+    weft("policy enforce default");
+
+    let (web, db) = (serve(&h2, "shop", "web"), serve(&h2, "shop", "db"));
+    lab.wait("shop serves the port", 20, || {
+        ask().stdout.starts_with("shop-web-1")
+    });
+    lab.wait("the rule works", 20, || reaches(&web, &db));
+
+    let later = serve(&h1, "blog", "web");
+    lab.wait("status names blog", 20, || {
+        let status = weft("status");
+        status.contains("web of project blog is no backend") && status.contains("none applies")
+    });
+    assert_eq!(backends(&h1, "web"), json!([web.ip()]));
+    assert!(!reaches(&later, &db));
+
+    // The binding outlasts the project's containers, the same file, and a restart.
+    web.stop();
+    lab.wait("shop's web is gone", 20, || {
+        backends(&h1, "web") == json!([])
+    });
+    assert_eq!(apply(file), "nothing to change");
+    weft("restart");
+    assert!(!ask().is_ok() && !reaches(&later, &db));
+    let exported = weft("export");
+    assert!(
+        exported.contains("web,project=shop") && exported.contains("shop/web shop/db:80"),
+        "{exported}"
+    );
+
+    weft("service rm web");
+    weft("policy rm web db:80");
+    apply(&exported);
+    assert_eq!(weft("export"), exported);
+    let _web = serve(&h2, "shop", "web");
+    lab.wait("shop serves again", 20, || {
+        ask().stdout.starts_with("shop-web-1")
+    });
+}
+
+#[test]
+fn another_host_stores_the_binding_while_the_writer_is_down() {
+    let lab = Lab::new("bound-substitute");
+    let [h1, h2] = lab.pair();
+    h1.weft(&words("service create web --port 80")).ok();
+    lab.wait("h2 has the service", 20, || {
+        h2.weft(&words("service inspect web")).is_ok()
+    });
+    h1.kill9();
+
+    let web = serve(&h2, "shop", "web");
+    assert_eq!(backends(&h2, "web"), json!([web.ip()]));
+    lab.wait("h2 stores the binding", 60, || {
+        h2.log().contains("bound a name")
+    });
+    web.stop();
+    let _later = serve(&h2, "blog", "web");
+    assert_eq!(backends(&h2, "web"), json!([]));
+}
+
+#[test]
+fn service_of_one_network_leaves_the_other_its_own_container() {
+    let lab = Lab::new("bound-network");
+    let host = lab.host("h1", &lab.subnet("a"));
+    host.up(&[]);
+    let weft = |line: &str| host.weft(&words(line));
+    let start = |name: &str, network: &str| {
+        host.serve_with(
+            &format!("{network}-{name}"),
+            &["--name", name, "--network", network],
+        )
+    };
+    for network in ["prod", "test"] {
+        weft(&format!("network create {network}")).ok();
+    }
+
+    let prod = start("db", "prod");
+    weft("service create db --port 80").ok();
+    let (_test, client) = (start("db", "test"), start("app", "test"));
+    let other = host.serve("other", &[]);
+    assert_eq!(backends(&host, "db"), json!([prod.ip()]));
+    for (from, wanted) in [(&client, "test-db"), (&other, "prod-db")] {
+        lab.wait(wanted, 20, || {
+            from.ask("tcp", "db:80").stdout.starts_with(wanted)
+        });
+    }
+
+    weft("service rm db").ok();
+    let error = weft("service create db --port 80").fails_with(1);
+    assert!(error.contains("--select db,network=prod"), "{error}");
+    weft("service create db --port 80 --select db,network=prod").ok();
+    assert_eq!(backends(&host, "db"), json!([prod.ip()]));
+    weft("service update db --select */db").ok();
+    assert_eq!(backends(&host, "db").as_array().unwrap().len(), 2);
+    let file = weft("export").ok();
+    weft("service rm db").ok();
+    host.weft_with(&["apply", "-"], file.as_bytes()).ok();
+    assert_eq!(backends(&host, "db").as_array().unwrap().len(), 2);
+}
+
+#[test]
+fn name_in_a_label_means_the_own_project_first() {
+    let lab = Lab::new("bound-label");
+    let host = lab.host("h1", &lab.subnet("a"));
+    host.up(&[]);
+    host.weft(&words("policy enforce default")).ok();
+    let [own, other] = ["shop", "blog"].map(|of| serve(&host, of, "web"));
+    let backup = serve(&host, "ops", "backup");
+
+    let db = host.serve_with(
+        "db",
+        &["--allow-from", "web,backup", "--label", &project("shop")],
+    );
+    lab.wait("the label works", 20, || {
+        reaches(&own, &db) && reaches(&backup, &db)
+    });
+    assert!(!reaches(&other, &db));
+}
+
 #[test]
 fn selected_name_adds_labels_only_to_its_own_containers() {
     let lab = Lab::new("qualified-labels");
@@ -188,7 +340,7 @@ fn recorded_bare_names_are_suggested_with_their_project() {
     });
     let _shop = ["web", "db"].map(|name| serve(&host, "shop", name));
     weft("policy allow shop/web shop/db:80");
-    assert!(suggests("allow web db:80"));
+    assert!(suggests("allow web,network=default db,network=default:80"));
 
     weft("policy rm shop/web shop/db:80");
     for plain in [&web, &db] {

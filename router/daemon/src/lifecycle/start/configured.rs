@@ -16,6 +16,7 @@ use weft_host::attach::Owner;
 use weft_host::config::{UpConfig, settings};
 use weft_host::containers::Containers;
 use weft_host::containers::names_inside::NamesInside;
+use weft_host::core_thread::Clock;
 use weft_host::core_thread::{Core, Notice};
 use weft_host::multicast::Multicast;
 use weft_host::name_server;
@@ -45,6 +46,7 @@ use crate::lifecycle::membership;
 use crate::lifecycle::serve::Running;
 use crate::lifecycle::state::HOST_STATE;
 use crate::lifecycle::stop::{self, Stop, Underway};
+use crate::lifecycle::upgraded;
 use crate::{Daemon, Setup, api};
 
 /// How long to wait for greetings from peers before existing routes are replaced. The node greets
@@ -123,6 +125,7 @@ impl Joined {
         }
         let stored = core.take_first_view().unwrap_or_else(|| view.clone());
         let view = core.view().unwrap_or(view);
+        upgraded::save(&config.state_dir, Clock::wall().0 / 1_000_000);
         membership::save(&config.state_dir, &facts.me, &view.cluster);
 
         ready.progress("setting up routes, rules and names");
@@ -336,6 +339,7 @@ fn setup(config: &UpConfig, facts: &Facts, vxlan_warning: Option<DaemonWarning>)
         cipher: fast_cipher().name(),
         warnings: vxlan_warning.into_iter().collect(),
         state_dir: config.state_dir.clone(),
+        upgraded_at: upgraded::load(&config.state_dir),
         original: Original::read(&config.state_dir),
         requested: config.requested.clone(),
         settings: settings::in_force(config, &settings::variables().unwrap_or_default(), &words),

@@ -196,7 +196,7 @@ pub(super) fn publishes_all(endpoint: &Endpoint, wanted: &str) -> bool {
 impl ContainerPorts {
     /// Whether only the host of the container serves these ports. Each host has its own loopback
     /// addresses.
-    fn stay_on_host_of(&self, container: &Endpoint) -> bool {
+    pub(crate) fn stay_on_host_of(&self, container: &Endpoint) -> bool {
         self.addr.is_some_and(|ip| ip.is_loopback())
             || container
                 .local_ports()
@@ -207,6 +207,11 @@ impl ContainerPorts {
     /// Equal for ranges that forward the ports which they have in common to the same ones.
     fn mapping(&self) -> (Proto, Option<IpAddr>, u16) {
         (self.proto, self.addr, self.target.wrapping_sub(self.port))
+    }
+
+    /// Whether both forward a port of the hosts alike.
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        self.mapping() == other.mapping() && self.span().meets(&other.span()).is_some()
     }
 
     fn last(&self) -> u16 {

@@ -590,6 +590,21 @@ mod tests {
     }
 
     #[test]
+    fn the_encoding_of_a_binding_is_stable() {
+        let golden = include_str!("../../../../../tests/vectors/unreleased.txt");
+        for word in ["web", "web,project=shop", "web,network=prod"] {
+            let mut service = web(None);
+            service.spec.binding =
+                Some(Binding::from_word(word).map_or(Binding::Unbound, |(_, binding)| binding));
+            let extras = ServiceExtras::next(None, BORN, &service).unwrap();
+            let hex = data_encoding::HEXLOWER.encode(&extras.encode());
+            assert!(golden.contains(&format!(" 01{hex}\n")), "{hex}");
+            let read = ServiceExtras::decode(extras.name.clone(), &extras.encode());
+            assert_eq!(Service::read(&service.record(), read.as_ref()), service);
+        }
+    }
+
+    #[test]
     fn an_edit_keeps_fields_of_a_later_version() {
         let extras = ServiceExtras::next(None, BORN, &web(Some("the shop"))).unwrap();
         let mut longer = extras.encode();

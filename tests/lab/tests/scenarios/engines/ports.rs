@@ -1,5 +1,7 @@
 //! Published ports of Docker's containers, beside other users of ports.
 
+use std::collections::BTreeSet;
+
 use weft_lab::{Engine, Host};
 
 use super::compose::{project, write_project};
@@ -61,6 +63,51 @@ fn a_loopback_port_is_open_on_the_container_s_host_alone() {
         own_answer(&scene.h1, "127.0.0.1:8081") == "web"
     });
     assert_eq!(own_answer(&scene.h2, "127.0.0.1:8081"), "");
+}
+
+/// Returns the servers that answer twenty connections to a host's port 8080.
+fn servers_at(host: &Host, address: &str) -> BTreeSet<String> {
+    let to = format!("{address}:8080");
+    (0..20).map(|_| own_answer(host, &to)).collect()
+}
+
+#[test]
+fn namesakes_with_data_share_a_port_only_if_they_are_replicated() {
+    let engines = Engines::new("docker-namesakes", &[]);
+    let scene = &engines.scene;
+    let start = |engine: &Engine, name: &str, label: &str| {
+        let flags =
+            format!("--network weft --network-alias db -p 8080:80 -v data:/data --label {label}");
+        engine.serve(name, &words(&flags));
+    };
+    start(&engines.on_h1, "one", "weft.replicated=false");
+    start(&engines.on_h2, "two", "weft.replicated=false");
+    is_listed(&engines, "one");
+    is_listed(&engines, "two");
+
+    for (host, own) in [(&scene.h1, "one"), (&scene.h2, "two")] {
+        scene.lab.wait("the host reserves the port", 20, || {
+            host.status()["reserved_ports"][0].is_object()
+        });
+        answers(&engines, host, "127.0.0.1:8080", own);
+        for address in ["127.0.0.1".to_owned(), host.v4().to_string()] {
+            assert_eq!(servers_at(host, &address), [own.to_owned()].into());
+        }
+    }
+
+    // The port of a stopped database must not lead to the other one.
+    engines.on_h1.run(&words("rm -f one")).ok();
+    answers(&engines, &scene.h1, "127.0.0.1:8080", "");
+    assert_eq!(servers_at(&scene.h1, "127.0.0.1"), [String::new()].into());
+
+    engines.on_h2.run(&words("rm -f two")).ok();
+    start(&engines.on_h1, "one", "weft.replicated=true");
+    start(&engines.on_h2, "two", "weft.replicated=true");
+    for host in [&scene.h1, &scene.h2] {
+        scene.lab.wait("both get clients", 30, || {
+            servers_at(host, "127.0.0.1") == ["one", "two"].map(str::to_owned).into()
+        });
+    }
 }
 
 #[test]

@@ -80,3 +80,80 @@ fn failed_change_of_version_leaves_the_working_program_and_its_unit() {
     upgrade("--back").ok();
     assert_eq!(installed(), older);
 }
+
+#[test]
+fn upgrade_lists_the_paths_that_end_and_needs_accept() {
+    let lab = Lab::new("older-access");
+    let subnet = lab.subnet("a");
+    let laptop = Laptop::boot(&lab.host("laptop", &subnet));
+    let servers = ["h1", "h2"].map(|name| Server::with_docker(&lab.host(name, &subnet)));
+    for server in &servers {
+        laptop.may_enter(server, "root");
+        server.has_image("web", "web", 80);
+    }
+    let [h1, h2] = &servers;
+    let on = format!("{},{}", h1.host().v4(), h2.host().v4());
+    let older = PREVIOUS.binary("weft");
+    laptop
+        .0
+        .sh(&format!("{older} up --on {on} --esp never"))
+        .ok();
+
+    h1.sh("weft network create back --internal").ok();
+    for server in &servers {
+        lab.wait("Docker has the networks", 30, || {
+            server.sh("docker network inspect weft back").is_ok()
+        });
+        let run = "docker run -d --network weft";
+        server
+            .sh(&format!(
+                "{run} --name postgres -p 5432:80 -v data:/data web"
+            ))
+            .ok();
+        server
+            .sh(&format!("{run} --name front -p 8080:80 web"))
+            .ok();
+    }
+    h1.sh("docker run -d --network back --name db web").ok();
+    h1.sh("weft policy allow front db:80").ok();
+    lab.wait("h1 knows all containers", 30, || {
+        let listed = h1.sh("weft ps").ok();
+        listed.matches("postgres").count() == 2 && listed.contains("db")
+    });
+
+    let upgrade = |flag: &str| laptop.weft(&words(&format!("upgrade --on {on}{flag}")));
+    let error = upgrade("").fails_with(1);
+    assert!(
+        error.contains("postgres no longer share") && error.contains("weft.replicated=true"),
+        "{error}"
+    );
+    assert!(!error.contains("front"), "{error}");
+    assert_eq!(h1.status()["version"], "0.7.0");
+
+    // 0.7.0 accepts the advised rule.
+    let (_, rule) = error
+        .split_once("internal network back; to keep that: ")
+        .unwrap();
+    h1.sh(rule.lines().next().unwrap()).ok();
+    assert!(!upgrade("").fails_with(1).contains("internal network"));
+
+    upgrade(" --accept").ok();
+    let address = h1
+        .sh("docker inspect -f '{{.NetworkSettings.Networks.back.IPAddress}}' db")
+        .ok();
+    let to = format!("{}:80", address.trim());
+    lab.wait("the rule keeps the path", 20, || {
+        h2.host().tool(&["ask", "tcp", &to]).is_ok()
+    });
+    assert!(h1.sh("weft policy ls").ok().contains("*/front"));
+
+    h1.sh("weft policy rm '@host/*' network=back").ok();
+    lab.wait("status has the list", 20, || {
+        let status = h1.sh("weft status").ok();
+        status.contains("postgres no longer share") && status.contains("internal network back")
+    });
+    h1.sh("docker rm -f db postgres").ok();
+    lab.wait("the list ends with the containers", 20, || {
+        !h1.sh("weft status").ok().contains("since the upgrade")
+    });
+}
