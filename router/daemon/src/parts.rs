@@ -61,6 +61,7 @@ impl Daemon {
             names_inside: self.names_inside.clone(),
             event_log: self.event_log.clone(),
             externals: self.externals.clone(),
+            publisher: self.publisher(),
             relays: self.publisher().relays().await,
             kubernetes: self.kubernetes.get().cloned(),
         }

@@ -13,6 +13,7 @@ mod cluster_ip;
 mod down;
 mod external;
 mod fault;
+mod firewall;
 mod group;
 mod load_balancer;
 mod names;
@@ -38,6 +39,7 @@ use weft_host::external::Externals;
 use weft_host::packets::Packets;
 use weft_host::policy::commands::resolve;
 use weft_host::policy::routes;
+use weft_host::publish::Publisher;
 use weft_host::publish::relays::Relays;
 use weft_host::reconcile::thread::Kernel;
 use weft_host::rows;
@@ -80,6 +82,7 @@ pub struct Tracer {
     pub containers: Arc<Containers>,
     pub names_inside: Arc<NamesInside>,
     pub event_log: Arc<EventLog>,
+    pub publisher: Publisher,
     pub relays: Relays,
     pub externals: Arc<Externals>,
     pub kubernetes: Option<Arc<Controller>>,
@@ -118,6 +121,7 @@ impl Tracer {
             }
         };
         network_policy::apply(self.kubernetes.as_deref(), &view, &mut trace).await;
+        firewall::apply(&self.publisher, &view, &mut trace).await;
         steps.extend(trace.steps);
 
         let host_down = steps
@@ -152,8 +156,10 @@ impl Tracer {
             }
         }
 
-        // A full port matters only if it is the requested one, and is a fault in that case.
-        steps.retain(|step| !is_port_full(step) || concerns_port(step, traffic));
+        // A full port matters only if it relays for this client, and is a fault in that case.
+        steps.retain(|step| {
+            !is_port_full(step) || (trace.is_relayed && concerns_port(step, traffic))
+        });
         for step in &mut steps {
             if is_port_full(step) {
                 step.ok = false;

@@ -194,14 +194,9 @@ impl Profile {
         (is_first && self.has(Trait::Firewalld)).then(|| {
             let firewalld = Firewall::firewalld(host);
             firewalld.run("firewall-cmd --add-port=6783/udp");
-            // IPv6 clients of published ports need a rule for incoming traffic. weft's other ports
-            // stay closed: one that is open in an IP version causes no warning.
-            let ports = [("tcp", "1-65535"), ("udp", "1-6782"), ("udp", "6787-65535")];
-            let rules = ports.map(|(proto, ports)| {
-                format!(
-                    "--add-rich-rule='rule family=ipv6 port port={ports} protocol={proto} accept'"
-                )
-            });
+            // Published ports need a rule. weft's other ports stay closed.
+            let ports = ["1-65535/tcp", "1-6782/udp", "6787-65535/udp"];
+            let rules = ports.map(|ports| format!("--add-port={ports}"));
             firewalld.run(&format!("firewall-cmd {}", rules.join(" ")));
             firewalld
         })

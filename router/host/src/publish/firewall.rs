@@ -1,10 +1,14 @@
 //! Reports what the firewalls of this host and of the others do with published ports.
 
+use std::net::IpAddr;
+
 use weft_model::NodeId;
 use weft_model::control::Readiness;
 use weft_model::diagnostics::Question;
 use weft_model::objects::Span;
-use weft_model::ports::firewall::{Access, FirewallQuery, Place, Restriction, Restrictions};
+use weft_model::ports::firewall::{
+    Access, FirewallQuery, Place, Restriction, Restrictions, Verdict,
+};
 use weft_model::ports::rows::PortState;
 use weft_model::text::clean;
 use weft_model::view::View;
@@ -74,6 +78,23 @@ impl Publisher {
         }
         answers.by.insert(view.me, own);
         answers
+    }
+
+    /// Returns the verdict of a member's firewall on a port that it serves at this address. Returns
+    /// `None` if the port is open, or the member does not answer.
+    pub async fn verdict_on(
+        &self,
+        view: &View,
+        member: NodeId,
+        address: IpAddr,
+        port: Span,
+    ) -> Option<Verdict> {
+        let mut answers = self.restrictions_on(view, &[member], None).await;
+        let mut found = answers.by.remove(&member)?;
+        found.retain(|Restriction { place, .. }| {
+            place.ports.shared(&port).is_some() && place.address.is_none_or(|at| at == address)
+        });
+        Some(found.pop()?.verdict)
     }
 
     /// Returns what the firewalls would do with an application's ports.

@@ -228,6 +228,13 @@ pub(crate) enum Fault {
         #[serde(skip)]
         repair: String,
     },
+    /// A host's firewall closes a published port for all outside clients.
+    HostFirewall {
+        port: String,
+        host: String,
+        #[serde(skip)]
+        advice: String,
+    },
     /// This host has no tunnel to the other one.
     NoSession {
         host: String,
@@ -426,6 +433,7 @@ impl Fault {
             | Fault::Unknown { .. }
             | Fault::Refused { .. }
             | Fault::NoAnswer { .. }
+            | Fault::HostFirewall { .. }
             | Fault::Unreachable { .. } => None,
         }
     }
@@ -683,6 +691,9 @@ impl fmt::Display for Fault {
                 f,
                 "a firewall inside the container drops traffic to port {port}/{proto}"
             ),
+            Fault::HostFirewall { port, host, advice } => {
+                write!(f, "the firewall of {host} closes port {port}; {advice}")
+            }
             Fault::HostSilent { host, why } => write!(f, "no reply from host {host}: {why}"),
             Fault::LongPacketsLost { host, bytes } => write!(
                 f,

@@ -16,6 +16,7 @@ use weft_model::{NodeId, Proto, ServiceName, command};
 
 use super::external;
 use super::fault::Fault;
+use super::firewall::Arrival;
 use super::network_policy::{PodEnd, pod_ends};
 use super::parties::{self, Receiver, Sender};
 use super::stage::Stage;
@@ -34,6 +35,10 @@ pub(super) struct Trace {
     pub(super) queries: Vec<Query>,
     /// Ends at which Kubernetes' NetworkPolicy has yet to be applied.
     pub(super) pod_ends: Vec<PodEnd>,
+    /// The published port at which the client arrives from outside, if it does.
+    pub(super) arrival: Option<Arrival>,
+    /// Whether a host's program uses that host's own published port, so that the daemon relays.
+    pub(super) is_relayed: bool,
 }
 
 impl Trace {
@@ -132,6 +137,8 @@ pub(super) fn trace(
     let versions = servers.filter_map(|to| external::ip_version(view, to, receiver.address));
     trace.steps.extend(versions.take(MAX_BACKENDS));
     trace.queries = queries(view, sender, receiver, traffic, &destination);
+    trace.arrival = Arrival::of(view, sender, destination.by, receiver.address, traffic);
+    trace.is_relayed = matches!(sender, Sender::Endpoint(from) if from.is_host() && destination.by == Some(from.node));
     trace
 }
 

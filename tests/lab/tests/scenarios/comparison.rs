@@ -40,7 +40,7 @@ rows! {
     pause_of_the_server_for_5_s: Pause(5), Server, Usual;
     pause_of_the_client_for_20_s: Pause(20), Client, Usual;
     pause_of_the_server_for_20_s: Pause(20), Server, Usual;
-    outage_with_relayed_ports: Outage(5), Server, RespectFirewall;
+    outage_behind_firewalls: Outage(5), Server, Firewall;
     loss_of_20_percent: Loss, Server, Usual;
     queue_of_one_second: Queue, Client, Usual;
     udp_flood_on_a_slow_uplink: Flood, Client, Usual;
@@ -78,7 +78,7 @@ enum Setup {
     Usual,
     Policy,
     Vxlan,
-    RespectFirewall,
+    Firewall,
 }
 
 /// Duration of the disturbances during which packets still arrive.
@@ -124,10 +124,13 @@ fn compare(disturbance: Disturbance, side: Side, setup: Setup) {
 
 fn start_cluster(lab: &Lab, hosts: &[Host; 2], setup: Setup) {
     let flags: &[&str] = match setup {
-        Setup::Usual | Setup::Policy => &[],
+        Setup::Usual | Setup::Policy | Setup::Firewall => &[],
         Setup::Vxlan => &["--trusted-subnet", "192.0.2.0/24"],
-        Setup::RespectFirewall => &["--respect-firewall"],
     };
+    for host in hosts.iter().filter(|_| setup == Setup::Firewall) {
+        host.paste("iptables -A INPUT -p tcp --dport 23 -j DROP")
+            .ok();
+    }
     lab.cluster_with(hosts, [flags, flags]);
 
     if setup == Setup::Policy {

@@ -94,21 +94,21 @@ fn dropped_and_overridden_options_are_named_with_a_command_that_works() {
     let lab = Lab::new("dropped");
     let host = lab.host("h1", &lab.subnet("a"));
     let file = with_file(&host, "");
-    host.up(&["--respect-firewall", "--allow-host", "81"]);
+    host.up(&["--no-respect-firewall", "--allow-host", "81"]);
     let follow = |command, note| host.paste(advice(&host.paste(command), note)).ok();
 
-    follow("weft down && weft up --esp never", "--respect-firewall");
-    assert_eq!(setting(&host, "respect-firewall"), json!([true, "flag"]));
+    follow("weft down && weft up --esp never", "--no-respect-firewall");
+    assert_eq!(setting(&host, "respect-firewall"), json!([false, "flag"]));
     follow("weft up --allow-host 82", "earlier --allow-host 81");
     assert_eq!(setting(&host, "allow-host"), json!([["81", "82"], "flag"]));
 
-    fs::write(&file, "respect-firewall = false\nrelay = false\n").unwrap();
+    fs::write(&file, "respect-firewall = true\nrelay = false\n").unwrap();
     assert_eq!(
         advice(&host.paste("weft up"), "relay has changed"),
         "weft restart"
     );
     follow("weft restart", "overrides respect-firewall");
-    assert_eq!(setting(&host, "respect-firewall"), json!([false, "file"]));
+    assert_eq!(setting(&host, "respect-firewall"), json!([true, "file"]));
 
     fs::write(&file, "dscp = 'clear'\n").unwrap();
     assert_eq!(

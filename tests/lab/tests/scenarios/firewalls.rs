@@ -1,6 +1,7 @@
 //! Real firewalls on the hosts, each with its own files and message bus.
 
-pub(crate) mod relayed;
+pub(crate) mod incoming;
+mod reports;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -92,7 +93,7 @@ fn weft_works_beside_ufw_and_after_its_reload() {
     let scene = Scene::new("ufw");
     let (h1, h2) = (&scene.h1, &scene.h2);
     let ufw = Firewall::ufw(h1);
-    ufw.run("ufw allow from ::/0 to any port 8080");
+    ufw.run("ufw allow 8080");
     let before = Snapshot::take(h1);
     h1.up(&[]);
     assert_eq!(scene.opened_as_told(&ufw), ["port-dropped"]);
@@ -104,7 +105,6 @@ fn weft_works_beside_ufw_and_after_its_reload() {
     let connection = scene.hold();
     let output = h1.weft(&["doctor"]).stdout;
     assert!(!output.contains("rule-skipped"), "{output}");
-    assert!(!output.contains("ipv6-clients-relayed"), "{output}");
     ufw.run("ufw reload");
     scene.all_ways_are_open(&web);
     wait_for_answers(&scene.lab, &connection);
@@ -162,6 +162,7 @@ fn status_has_the_commands_that_open_iptables_legacy() {
     // A table without rules drops nothing and causes no warning.
     h1.run(&["ip6tables-legacy", "-S"]).ok();
     let legacy = Firewall::legacy(h1);
+    legacy.run("iptables-legacy -A INPUT -p tcp --dport 8080 -j ACCEPT");
     h1.up(&[]);
     let web = h1.serve("web", &[]);
     h1.publish_web();
@@ -404,8 +405,6 @@ fn bans_for_a_set_of_destinations_and_for_the_published_port_apply() {
         lab.wait(&format!("{to} answers"), 20, || h2.tool(&ask).is_ok());
         assert!(!banned.tool(&ask).is_ok(), "{to}");
     }
-    let output = h1.weft(&["doctor", "--json"]).stdout;
-    assert!(output.contains("ipv6-clients-relayed"), "{output}");
 }
 
 #[test]
@@ -438,7 +437,7 @@ fn listed_rules_load_while_weft_runs_and_before_any_device_exists() {
         "weft_vxlan_",
         "weft_nat_",
         "base_renumber",
-        "base_limits",
+        "base_pending",
         "lb_sources",
         "base_lan",
     ];

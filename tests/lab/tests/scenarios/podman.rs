@@ -215,14 +215,6 @@ fn ports_of_podman_containers_are_open_on_every_host() {
     let ip = address(&b, "shop-web-1");
     assert!(!ip.is_empty() && address(&b, "shop-front") == ip, "{ip}");
 
-    // The daemon needs the port itself for that flag.
-    h1.up(&["--respect-firewall"]);
-    lab.wait("the status names podman's listener", 10, || {
-        let held = crate::disks::warning(&h1, "port-held");
-        held.is_some_and(|held| held["text"].to_string().contains("conmon"))
-    });
-    assert!(fetches(&b, &format!("{}:8080", h2.v4())));
-
     let sctp = [
         "run",
         "--rm",

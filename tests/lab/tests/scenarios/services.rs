@@ -443,76 +443,10 @@ fn labels_select_backends() {
     }
 }
 
-/// Published ports are forwarded and bypass the host's INPUT rules: status warns of that and says
-/// how to restrict them.
-#[test]
-fn rules_that_do_not_see_published_ports_are_told_of_with_one_that_does() {
-    let s = scene("input");
-    let host = &s.hosts[0];
-    let rules = "table inet mine { chain in { type filter hook input priority 0; policy drop;
-        ct state established accept; udp dport 6783 accept; }; }";
-    host.run_with(&["nft", "-f", "-"], rules.as_bytes()).ok();
-    let output = host.weft(&["service", "update", "web", "--publish", "8080:80"]);
-    let (_, limit) = output
-        .stderr
-        .split_once("allow only one network: ")
-        .expect("a rule");
-    let from = format!("{}/32", s.outside.v4());
-    let limit = limit.lines().next().unwrap().replace("192.0.2.0/24", &from);
-    host.paste(&limit).ok();
-    let to = format!("{}:8080", host.v4());
-    s.lab.wait("the port answers whom it should", 10, || {
-        s.outside.tool(&["ask", "tcp", &to, "--wait", "2"]).is_ok()
-    });
-    let other = s.lab.client("other", s.outside.subnet());
-    s.lab.wait("it answers nobody else", 10, || {
-        !other.tool(&["ask", "tcp", &to, "--wait", "1"]).is_ok()
-    });
-}
-
-#[test]
-fn respect_firewall_applies_host_rules_to_published_ports() {
-    // There must be no other firewall than the one below.
-    let s = scene_in(Lab::new("respect"));
-    let host = &s.hosts[0];
-    host.up(&["--respect-firewall"]);
-    let asks = |proto: &str, to: &str| s.outside.tool(&["ask", proto, to, "--wait", "2"]);
-    let places = [
-        format!("{}:8080", host.v4()),
-        format!("[{}]:8080", host.v6()),
-    ];
-    let clients = [s.outside.v4().to_string(), s.outside.v6().to_string()];
-    for (to, client) in places.iter().zip(&clients) {
-        for proto in PROTOS {
-            both_answer(&s.lab, &format!("{proto} {to}"), Some(client), || {
-                asks(proto, to)
-            });
-        }
-    }
-    let rules = "table inet mine { chain in { type filter hook input priority 0; policy accept;
-        iifname lo accept; ct state established accept; th dport 8080 drop; }; }";
-    host.run_with(&["nft", "-f", "-"], rules.as_bytes()).ok();
-    for to in &places {
-        for proto in PROTOS {
-            let no = asks(proto, to);
-            assert!(!no.is_ok(), "{proto} {to}: {no}");
-        }
-    }
-    // The host's own programs, other hosts and the cluster's own traffic continue.
-    host.tool(&["ask", "tcp", "127.0.0.1:8080"]).ok();
-    asks("tcp", &format!("{}:8080", s.hosts[1].v4())).ok();
-    host.run(&["nft", "delete", "table", "inet", "mine"]).ok();
-    asks("tcp", &places[0]).ok();
-    host.weft(&["down", "--yes"]).ok();
-    let rules = host.run(&["ip", "rule"]).ok();
-    assert!(!rules.contains("6782"), "{rules}");
-}
-
 #[test]
 fn a_published_udp_port_names_its_limit_of_clients() {
     let s = scene_in(Lab::new("clients"));
     let host = &s.hosts[0];
-    host.up(&["--respect-firewall"]);
     let at = host.v4();
     // Each client repeats its datagram until the port is full, because some get lost on a busy
     // machine.
@@ -522,7 +456,7 @@ fn a_published_udp_port_names_its_limit_of_clients() {
          until [[ -e {} ]]; do for fd in ${{all[@]}}; do echo hello >&$fd; done; sleep 1; done; echo idle; exec sleep 600",
         full.display()
     );
-    let mut clients = s.outside.spawn("clients", &["bash", "-c", &open]);
+    let mut clients = host.spawn("clients", &["bash", "-c", &open]);
     clients.wait_for("ready", Duration::from_secs(30));
     s.lab.wait("weft status names the limit", 20, || {
         let warnings = host.status()["warning_details"].to_string();
@@ -530,15 +464,19 @@ fn a_published_udp_port_names_its_limit_of_clients() {
     });
     std::fs::write(full, "").unwrap();
     clients.wait_for("idle", Duration::from_secs(30));
-    let (from, to) = (s.outside.v4().to_string(), format!("{at}:8080/udp"));
-    let why = s.hosts[1].weft(&["why", &from, &to, "--json"]);
+    // The daemon relays only for the host's own programs.
+    let to = format!("{at}:8080/udp");
+    let why = s.hosts[1].weft(&["why", "h1", &to, "--json"]);
     let why: Value = serde_json::from_str(&why.stdout).unwrap();
     assert_eq!(why["fault"], "udp-clients-full", "{why}");
+    s.hosts[1]
+        .weft(&["why", &s.outside.v4().to_string(), &to])
+        .ok();
     let to = format!("{at}:8080");
     s.lab.wait("a new client replaces an idle one", 10, || {
-        s.outside.tool(&["ask", "udp", &to, "--wait", "1"]).is_ok()
+        host.tool(&["ask", "udp", &to, "--wait", "1"]).is_ok()
     });
-    s.hosts[1].weft(&["why", &from, &to]).ok();
+    s.hosts[1].weft(&["why", "h1", &format!("{to}/udp")]).ok();
 }
 
 #[test]
@@ -547,10 +485,9 @@ fn the_host_holds_weft_s_tables_alone_and_a_flushed_one_is_put_back() {
     let host = &s.hosts[0];
     let tables = host.run(&["nft", "list", "tables"]).ok();
     // The second table keeps open connections during a flush, and only weft can flush it.
-    let ours = ["table inet weft", "table inet weft_nat_"];
-    let mut others = tables
-        .lines()
-        .filter(|table| *table != ours[0] && !table.starts_with(ours[1]));
+    let ours = ["weft", "weft_nat_", "weft_unfiltered_"];
+    let names = tables.lines().filter_map(|line| line.rsplit(' ').next());
+    let mut others = names.filter(|name| !ours.contains(&name.trim_end_matches(char::is_numeric)));
     assert_eq!(others.next(), None, "{tables}");
     // A flushed ruleset is restored, and traffic between containers is not affected.
     let to = format!("{}:80", s.boxes[1].ip());

@@ -1,6 +1,7 @@
 //! Common firewalls protect weft's published ports as they protect a port on Docker's bridge.
 
 mod generated;
+mod managers;
 mod rule_sets;
 mod scene;
 

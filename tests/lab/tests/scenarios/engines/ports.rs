@@ -6,7 +6,7 @@ use weft_lab::{Engine, Host};
 
 use super::compose::{project, write_project};
 use super::docker::{Engines, is_published};
-use crate::firewalls::relayed::{Stage, noted_ports};
+use crate::firewalls::incoming::Stage;
 use crate::labels::{warns, words};
 use crate::ports::{leads_to, server};
 
@@ -457,14 +457,15 @@ fn a_bridge_container_has_the_port_that_weft_has_left_to_podman() {
 }
 
 #[test]
-fn the_kernel_judges_ipv6_clients_of_a_port_that_is_left_to_podman() {
-    let stage = Stage::with("relay-podman", |h1| {
+fn the_firewall_decides_about_a_port_that_is_left_to_podman() {
+    let stage = Stage::with("incoming-podman", |lab| {
+        let h1 = lab.host("h1", &lab.subnet("a"));
         h1.boot();
-        leave_ports_to_podman(h1);
+        leave_ports_to_podman(&h1);
+        h1
     });
     stage.admit_by_ipset();
-    stage.serves_only_the_friend("tcp", 8080);
+    stage.serves_only_the_friend();
     stage.h1.weft(&["restart"]).ok();
-    stage.serves_only_the_friend("tcp", 8080);
-    assert_eq!(noted_ports(&stage.h1, "input-rule-skipped"), "8080/udp");
+    stage.serves_only_the_friend();
 }

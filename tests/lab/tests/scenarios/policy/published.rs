@@ -66,7 +66,7 @@ fn a_policy_applies_to_a_port_that_stays_on_another_host() {
 fn a_published_port_admits_only_the_listed_clients() {
     let lab = Lab::new("publish-from");
     let hosts = lab.two();
-    lab.cluster_with(&hosts, [&[], &["--respect-firewall"]]);
+    lab.cluster_with(&hosts, [&[], &["--no-respect-firewall"]]);
     let [h1, h2] = &hosts;
     let h3 = lab.host("h3", h2.subnet());
     h3.join(h1);

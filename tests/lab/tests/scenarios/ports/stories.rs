@@ -17,7 +17,7 @@ use crate::labels::words;
 
 const STEPS: usize = 8;
 
-/// The hosts that all stories share. The second one has `--respect-firewall`.
+/// The hosts that all stories share. The second one has `--no-respect-firewall`.
 struct Stage {
     hosts: [Host; 2],
     outside: Host,
@@ -44,7 +44,7 @@ impl Stage {
     fn new(name: &str) -> Self {
         let lab = Lab::new(name);
         let subnet = lab.subnet("a");
-        let hosts = lab.pair_with(&subnet, [&[], &["--respect-firewall"]]);
+        let hosts = lab.pair_with(&subnet, [&[], &["--no-respect-firewall"]]);
         for host in &hosts {
             // A closed UDP port must answer at once.
             host.netns().sysctl("net.ipv4.icmp_ratemask", "0");

@@ -52,7 +52,7 @@ fn each_host_serves_its_own_application_beside_a_declared_service() {
 fn floating_address_leads_to_its_service_from_the_first_packet() {
     for (name, flags) in [
         ("port-float", &[][..]),
-        ("port-float-relayed", &["--respect-firewall"]),
+        ("port-float-bypass", &["--no-respect-firewall"]),
     ] {
         let lab = Lab::new(name);
         let [h1, h2] = lab.pair_with(&lab.subnet("a"), [flags, &[]]);
@@ -152,7 +152,7 @@ fn local_start_leaves_an_address_to_an_application_whose_host_is_down() {
 fn range_loses_only_its_contested_port() {
     for (name, flags, last) in [
         ("port-cut", &[][..], 11_799),
-        ("port-cut-relayed", &["--respect-firewall"], 11_510),
+        ("port-cut-short", &[], 11_510),
     ] {
         let lab = Lab::new(name);
         let [h1, h2] = lab.pair_with(&lab.subnet("a"), [flags, &[]]);
@@ -211,25 +211,7 @@ fn list_shows_all_hosts_and_an_excluded_port_is_no_warning() {
 }
 
 #[test]
-fn doctor_names_the_rule_that_a_relayed_port_needs() {
-    let lab = Lab::new("port-relayed-rule");
-    let [h1, h2] = lab.pair_with(&lab.subnet("a"), [&["--respect-firewall"], &[]]);
-    h1.run(&words(
-        "iptables -A INPUT -i eth0 -p tcp --dport 8080 -j DROP",
-    ))
-    .ok();
-    let _web = h1.serve_with("web", &words("-p 8080:80"));
-
-    let doctor = h1.weft(&["doctor"]).stdout;
-    assert!(
-        doctor.contains("block the published port 8080/tcp; to open 8080"),
-        "{doctor}"
-    );
-    assert_eq!(server(&h2, "tcp", &format!("{}:8080", h1.v4())), "");
-}
-
-#[test]
-fn doctor_notes_a_list_of_clients_that_a_published_port_bypasses() {
+fn doctor_notes_a_list_of_clients_for_a_published_port() {
     let lab = Lab::new("port-input-list");
     let host = lab.host("h1", &lab.subnet("a"));
     host.up(&[]);
@@ -239,7 +221,7 @@ fn doctor_notes_a_list_of_clients_that_a_published_port_bypasses() {
 
     let doctor = host.weft(&["doctor"]).stdout;
     assert!(
-        doctor.contains("restrict port 8080/tcp of container web"),
+        doctor.contains("port 8080/tcp is open to some clients for IPv4"),
         "{doctor}"
     );
     assert!(!doctor.contains("8081"), "{doctor}");

@@ -3,16 +3,16 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
-use weft_lab::{Engine, Host, Lab};
+use weft_lab::{Container, Engine, Host, Lab, Spawned};
 use weft_model::Proto;
 
+use super::managers::Manager;
 use super::rule_sets::{Dialect, RuleSet};
-use crate::firewalls::relayed::noted_ports;
 use crate::labels::words;
 use crate::ports::also_at;
 
@@ -23,14 +23,10 @@ const TO_BRIDGE: u16 = 1000;
 /// Waits for an answer in milliseconds. Each later one only confirms a difference.
 const WAITS: [u64; 4] = [300, 600, 1200, 2400];
 
-#[derive(Debug)]
 struct Outcome {
-    client: IpAddr,
-    proto: Proto,
-    port: u16,
+    probe: String,
     by_weft: bool,
     by_bridge: bool,
-    /// Always true for IPv4, whose clients bypass the rules for incoming traffic.
     by_socket: bool,
 }
 
@@ -38,30 +34,17 @@ impl Outcome {
     fn is_right(&self) -> bool {
         self.by_weft == (self.by_bridge && self.by_socket)
     }
-
-    /// Whether the manual allows a wrong verdict, and one of these noted spans announces it.
-    fn is_announced(&self, rules: &RuleSet, noted: &str) -> bool {
-        let is_udp_range = (self.proto, self.port) == (Proto::Udp, IN_RANGE);
-        let suffix = format!("/{}", self.proto);
-        let mut spans = noted
-            .split(", ")
-            .filter_map(|span| span.strip_suffix(&suffix));
-        let is_noted = spans.any(|span| {
-            let (first, last) = span.split_once('-').unwrap_or((span, span));
-            (first.parse().unwrap()..=last.parse().unwrap()).contains(&self.port)
-        });
-        is_noted
-            && self.client.is_ipv6()
-            && self.by_bridge
-            && (is_udp_range || rules.has_opaque_forward)
-    }
 }
 
 struct Stage {
-    lab: Lab,
+    _web: Container,
+    _servers: Vec<Spawned>,
+    /// Absent if the rules concern only incoming traffic.
+    docker: Option<Engine>,
     h1: Host,
     twin: Host,
     clients: [Host; 3],
+    lab: Lab,
 }
 
 fn ask(proto: Proto, to: SocketAddr, wait: Duration) -> io::Result<String> {
@@ -106,12 +89,11 @@ impl Stage {
                 .is_ok()
         };
         std::thread::scope(|scope| {
-            let by_bridge = scope.spawn(|| answers(&self.twin, port + TO_BRIDGE));
-            let by_socket = scope.spawn(|| client.is_ipv4() || answers(&self.twin, port));
+            let by_bridge =
+                scope.spawn(|| self.docker.is_none() || answers(&self.twin, port + TO_BRIDGE));
+            let by_socket = scope.spawn(|| answers(&self.twin, port));
             Outcome {
-                client,
-                proto,
-                port,
+                probe: format!("{client} to {port}/{proto}"),
                 by_weft: answers(&self.h1, port),
                 by_bridge: by_bridge.join().unwrap(),
                 by_socket: by_socket.join().unwrap(),
@@ -147,23 +129,24 @@ impl Stage {
             .wait(&format!("weft has read {}", rules.name), 60, || {
                 self.h1.status().to_string().contains(&rules.name)
             });
+        self.verdicts(&script)
+    }
 
+    /// Returns the outcomes, which must all be right, with the rules that this script has loaded.
+    fn verdicts(&self, script: &str) -> Vec<Outcome> {
         let mut outcomes = Vec::new();
         for millis in WAITS {
             outcomes = self.probe_all(millis);
             if outcomes.iter().all(Outcome::is_right) {
                 return outcomes;
             }
-            let noted = noted_ports(&self.h1, "input-rule-skipped");
-            if outcomes
-                .iter()
-                .all(|one| one.is_right() || one.is_announced(rules, &noted))
-            {
-                return outcomes;
-            }
         }
         outcomes.retain(|one| !one.is_right());
-        panic!("{script}\n{outcomes:?}\n{}", self.h1.weft(&["doctor"]));
+        let wrong = Vec::from_iter(outcomes.iter().map(|one| (&one.probe, one.by_weft)));
+        panic!(
+            "{script}\nserved by weft: {wrong:?}\n{}",
+            self.h1.weft(&["doctor"])
+        );
     }
 
     /// Creates the ipsets, and gives each client its own source ports.
@@ -187,67 +170,78 @@ impl Stage {
     }
 }
 
-fn compare(dialect: Dialect, count: u64) {
-    let lab = Lab::new(&format!("rules-{dialect:?}-{count}").to_lowercase());
-    let [h1, twin] = lab.two();
-    let outside = lab.subnet("o");
-    let clients = ["c1", "c2", "c3"].map(|name| lab.client(name, &outside));
-    let stage = Stage {
-        lab,
-        h1,
-        twin,
-        clients,
-    };
-    let Stage { lab, h1, twin, .. } = &stage;
-    stage.distinguish_clients();
-
+fn bridge(twin: &Host) -> Engine {
     let flags = "--experimental --ip6tables --ipv6 --fixed-cidr-v6=fd07::/64";
     let docker = Engine::docker(twin, &words(flags));
-    docker.serve(
-        "bridge",
-        &words("-p 9080:80 -p 9080:80/udp -p 21500:20500 -p 21500:20500/udp"),
-    );
+    let ports = "-p 9080:80 -p 9080:80/udp -p 21500:20500 -p 21500:20500/udp";
+    docker.serve("bridge", &words(ports));
+    let serve = "exec -d bridge lab-tool serve --name bridge --port 20500";
+    docker.run(&words(serve)).ok();
     docker
-        .run(&words(
-            "exec -d bridge lab-tool serve --name bridge --port 20500",
-        ))
-        .ok();
-    let _sockets = [SINGLE, IN_RANGE].map(|port| {
+}
+
+fn stage(name: &str, has_bridge: bool) -> Stage {
+    let lab = Lab::new(&name.to_lowercase());
+    let [h1, twin] = lab.two();
+    let outside = lab.subnet("o");
+    let mut servers = Vec::from([SINGLE, IN_RANGE].map(|port| {
         let serve = format!("serve --name plain --port {port}");
         twin.spawn_tool(&format!("plain-{port}"), &words(&serve))
-    });
+    }));
 
     h1.up(&[]);
     let range = "20000-20999:20000-20999";
-    let web = h1.serve_with(
-        "web",
-        &words(&format!(
-            "-p 8080:80 -p 8080:80/udp -p {range} -p {range}/udp"
-        )),
-    );
-    let _servers = also_at(&web, h1, &[IN_RANGE]);
-    lab.wait("all ports are open without rules", 60, || {
-        stage
-            .probe_all(1000)
-            .iter()
-            .all(|one| one.by_weft && one.is_right())
-    });
+    let ports = format!("-p 8080:80 -p 8080:80/udp -p {range} -p {range}/udp");
+    let web = h1.serve_with("web", &words(&ports));
+    servers.extend(also_at(&web, &h1, &[IN_RANGE]));
 
-    let seed: u64 = std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap());
-    let seeds = (0..count).map(|nth| seed << 16 | (dialect as u64) << 12 | nth);
-    let all = Vec::from_iter(seeds.flat_map(|seed| stage.check(&RuleSet::new(dialect, seed))));
-    let wrong = |port| {
-        all.iter()
-            .filter(|one| one.port == port && !one.is_right())
-            .count()
+    let stage = Stage {
+        _web: web,
+        _servers: servers,
+        docker: has_bridge.then(|| bridge(&twin)),
+        h1,
+        twin,
+        clients: ["c1", "c2", "c3"].map(|name| lab.client(name, &outside)),
+        lab,
     };
-    println!(
-        "{dialect:?}: {} verdicts, {} open; wrong with a note: {} for single ports, {} for ranges",
-        all.len(),
-        all.iter().filter(|one| one.by_weft).count(),
-        wrong(SINGLE),
-        wrong(IN_RANGE)
-    );
+    stage.distinguish_clients();
+    stage.lab.wait("all ports are open without rules", 60, || {
+        let all = stage.probe_all(1000);
+        all.iter().all(|one| one.by_weft && one.is_right())
+    });
+    stage
+}
+
+/// Checks `count` rule sets, whose seeds differ for each `kind`.
+fn check_all(name: &str, kind: u64, count: u64, check: impl FnMut(u64) -> Vec<Outcome>) {
+    let seed: u64 = std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let seeds = (0..count).map(|nth| seed << 16 | kind << 12 | nth);
+    let all = Vec::from_iter(seeds.flat_map(check));
+
+    let open = all.iter().filter(|one| one.by_weft).count();
+    println!("{name}: {} equal verdicts, {open} open", all.len());
+    assert!(open > 0 && open < all.len());
+}
+
+fn compare(dialect: Dialect, count: u64) {
+    let name = format!("rules-{dialect:?}-{count}");
+    let stage = stage(&name, true);
+    check_all(&name, dialect as u64, count, |seed| {
+        stage.check(&RuleSet::new(dialect, seed))
+    });
+}
+
+fn compare_managed(manager: Manager, count: u64) {
+    let name = format!("rules-{manager:?}");
+    let stage = stage(&name, false);
+    let firewalls = [&stage.h1, &stage.twin].map(|host| manager.start(host));
+    check_all(&name, 8 + manager as u64, count, |seed| {
+        let script = manager.script(seed, &stage.clients);
+        for firewall in &firewalls {
+            firewall.run(&script);
+        }
+        stage.verdicts(&script)
+    });
 }
 
 #[test]
@@ -261,11 +255,14 @@ fn verdicts_match_for_a_few_rule_sets() {
 fn verdicts_match_for_300_rule_sets() {
     std::thread::scope(|scope| {
         for (dialect, count) in [
-            (Dialect::Nftables, 140),
-            (Dialect::Iptables, 130),
+            (Dialect::Nftables, 120),
+            (Dialect::Iptables, 110),
             (Dialect::Legacy, 30),
         ] {
             scope.spawn(move || compare(dialect, count));
+        }
+        for manager in [Manager::Ufw, Manager::Firewalld] {
+            scope.spawn(move || compare_managed(manager, 20));
         }
     });
 }

@@ -88,8 +88,6 @@ struct Rule {
 pub(super) struct RuleSet {
     /// A chain of this name drops weft's own port, so `weft status` shows when weft has read it.
     pub(super) name: String,
-    /// Whether the rules for forwarded traffic can have conditions that weft does not evaluate.
-    pub(super) has_opaque_forward: bool,
     dialect: Dialect,
     rng: StdRng,
     rules: Vec<Rule>,
@@ -99,9 +97,9 @@ pub(super) struct RuleSet {
 impl RuleSet {
     pub(super) fn new(dialect: Dialect, seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
+        let has_opaque_forward = rng.random_ratio(1, 4);
         let mut set = Self {
             name: format!("seed_{seed}_"),
-            has_opaque_forward: rng.random_ratio(1, 4),
             policy: if rng.random() { "drop" } else { "accept" },
             dialect,
             rng,
@@ -113,10 +111,8 @@ impl RuleSet {
             "ct state established accept",
         ];
         set.add("routed", established);
-        // Only in iptables-legacy does weft depend on that rule for the replies of backends.
-        if dialect == Dialect::Legacy || set.rng.random_ratio(3, 4) {
-            set.add("INPUT", established);
-        }
+        // Rules for incoming traffic see only the first packet of a published port's connection.
+        set.add("INPUT", established);
         set.add(
             "logdrop",
             ["-m limit --limit 1/min -j LOG", "limit rate 1/minute log"],
@@ -124,8 +120,8 @@ impl RuleSet {
         set.add("logdrop", ["-j DROP", "drop"]);
 
         set.fill("INPUT", 6, &[8080, 8080, 20500], true);
-        set.fill("shared", 3, &[20500], set.has_opaque_forward);
-        set.fill("routed", 2, &[80, 20500], set.has_opaque_forward);
+        set.fill("shared", 3, &[20500], has_opaque_forward);
+        set.fill("routed", 2, &[80, 20500], has_opaque_forward);
         set
     }
 
@@ -179,17 +175,12 @@ impl RuleSet {
         let scripts = ["ip", "ip6"].map(|ip| {
             let program = format!("{ip}tables{suffix}");
             let mut lines = vec![":routed -\n:shared -\n:logdrop -".to_owned()];
-            if ip == "ip6" {
-                lines.push(format!(
-                    ":INPUT {}\n:{name} -\n-F INPUT\n-A {name} -j DROP
+            lines.push(format!(
+                ":INPUT {}\n:{name} -\n-F INPUT\n-A {name} -j DROP
 -A INPUT -p udp --dport 6783 -j {name}\n-A INPUT -p ipv6-icmp -j ACCEPT",
-                    self.policy.to_uppercase()
-                ));
-            }
-            let rules = self
-                .rules
-                .iter()
-                .filter(|rule| ip == "ip6" || rule.chain != "INPUT");
+                self.policy.to_uppercase()
+            ));
+            let rules = self.rules.iter();
             lines.extend(rules.map(|rule| format!("-A {}", rule.with(clients, ip))));
             format!(
                 "{program} -N routed 2>/dev/null && {program} -I FORWARD -j routed
@@ -216,7 +207,7 @@ table inet mine; delete table inet mine; table inet mine {{
     set expiring {{ type ipv6_addr; timeout 1d; elements = {{ {two} }}; }}
     set long {{ type ipv6_addr; elements = {{ $(seq -s ' ' -f '3fff::%g,' 1 2 5000) {three} }}; }}
     chain {name} {{ type filter hook input priority -1; udp dport 6783 drop; }}
-    chain INPUT {{ type filter hook input priority 0; policy {policy}; meta nfproto ipv4 accept; meta l4proto 58 accept; }}
+    chain INPUT {{ type filter hook input priority 0; policy {policy}; meta l4proto 58 accept; }}
     chain routed {{ type filter hook forward priority -1; }}
     chain shared {{}}
     chain logdrop {{}}

@@ -1,0 +1,60 @@
+//! What the commands say about ports that a firewall closes.
+
+use serde_json::Value;
+use weft_lab::{Firewall, Host, Lab};
+
+use crate::labels::words;
+use crate::ports::table::lists;
+use crate::ports::{leads_to, server};
+
+fn readiness(host: &Host, port: &str) -> (i32, Value) {
+    let output = host.weft(&["ready", "--json", "--port", port]);
+    (output.code, serde_json::from_str(&output.stdout).unwrap())
+}
+
+#[test]
+fn commands_name_a_closed_port_and_the_command_that_opens_it() {
+    let lab = Lab::new("closed-port");
+    let [h1, h2] = lab.pair();
+    let stranger = lab.client("stranger", &lab.subnet("o"));
+    let ufw = Firewall::ufw(&h2);
+    ufw.run("ufw allow 6783/udp");
+    let _web = h1.serve("web", &[]);
+
+    let note =
+        "in the firewall of h2, port 8080/tcp is closed; to open it for all clients, run there: ";
+    let created = h1.weft(&words("service create web --port 80 --publish 8080:80"));
+    let (_, command) = created.stderr.split_once(note).expect(&created.stderr);
+    let run = h1.weft(&words("run --drain 0s -p 9090:80 -- true"));
+    assert!(run.stderr.contains("h2, port 9090/tcp is closed"), "{run}");
+
+    lists(&lab, &h1, "not on h2: the firewall");
+    let doctor = h2.weft(&["doctor"]).ok();
+    assert!(doctor.contains("ufw allow 8080/tcp"), "{doctor}");
+    assert_eq!(readiness(&h1, "8080").0, 0);
+    for (port, code) in [("8080", "port-closed"), ("8080/udp", "port-unpublished")] {
+        let (status, answer) = readiness(&h2, port);
+        assert_eq!((status, &answer["code"]), (1, &code.into()), "{answer}");
+    }
+
+    let to = format!("{}:8080", h2.v4());
+    assert_eq!(server(&stranger, "tcp", &to), "");
+    let why = h2.weft(&["why", &stranger.v4().to_string(), &to]);
+    assert!(!why.is_ok() && why.stdout.contains("firewall"), "{why}");
+
+    ufw.run(command.lines().next().unwrap());
+    leads_to(&lab, &stranger, &to, "web");
+    assert_eq!(readiness(&h2, "8080").0, 0);
+    assert!(!h1.weft(&words("port ls")).ok().contains("firewall"));
+    h2.weft(&["why", &stranger.v4().to_string(), &to]).ok();
+
+    h2.paste("ipset create friends hash:ip; iptables -I INPUT -p tcp --dport 8080 -m set ! --match-set friends src -j DROP")
+        .ok();
+    let (status, answer) = readiness(&h2, "8080");
+    assert_eq!(
+        (status, &answer["code"]),
+        (3, &"unknown".into()),
+        "{answer}"
+    );
+    lists(&lab, &h1, "unknown for IPv4");
+}
