@@ -406,7 +406,7 @@ pub struct Readiness {
 
 impl Readiness {
     /// Code of an answer that is neither yes nor no.
-    pub const UNKNOWN: &str = "unknown";
+    pub const UNKNOWN: &str = "port-unknown";
 
     pub fn yes() -> Self {
         Self {

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::binding::NewBinding;
 use crate::carrier::{Carrier, VxlanPeer, VxlanView, Why};
 use crate::objects::{ClosedPorts, PolicyMode, services_of_containers, unrecorded_services};
-use crate::objects::{Endpoint, ManualName, Member, NetworkView, Rule, Service};
+use crate::objects::{Endpoint, Liveness, ManualName, Member, NetworkView, Rule, Service};
 use crate::objects::{
     Kind, Level, PortReservation, ProjectFile, ProjectHomes, ProjectPart, PublicKey,
 };
@@ -119,6 +119,9 @@ pub struct View {
     /// Shortest round trips to peers, without small and short changes. They are measured only
     /// while a service prefers near backends.
     pub distances: BTreeMap<NodeId, Duration>,
+    /// Members whose tunnel ends at one of their private addresses, so that this host shares that
+    /// network with them.
+    pub nearby: BTreeSet<NodeId>,
     /// Published ports that hosts can't serve.
     pub closed_ports: Vec<(NodeId, ClosedPorts)>,
     /// Ports that members serve only for one application.
@@ -219,6 +222,7 @@ impl View {
             policy_writers: BTreeMap::new(),
             advertised: BTreeMap::new(),
             distances: BTreeMap::new(),
+            nearby: BTreeSet::new(),
             closed_ports: Vec::new(),
             reservations: Vec::new(),
             projects: Vec::new(),
@@ -408,6 +412,18 @@ impl View {
         let advertised = self.advertised.iter();
         let advertised = advertised.filter_map(|(ip, ids)| Some((*ip, *ids.last()?)));
         advertised.chain(own).collect()
+    }
+
+    /// Returns the source addresses that prove a TCP connection to come from another member. The
+    /// private address of a distant member may be a stranger's here.
+    pub fn member_sources(&self) -> BTreeSet<IpAddr> {
+        let others = self.members.iter();
+        let others = others.filter(|m| m.id != self.me && m.liveness != Liveness::Down);
+        let sources = others.flat_map(|member| {
+            let all = member.host_addrs.iter().copied();
+            all.filter(|ip| is_public(*ip) || self.nearby.contains(&member.id))
+        });
+        sources.collect()
     }
 
     pub fn advertised_by(&self, member: NodeId) -> impl Iterator<Item = IpAddr> {

@@ -101,8 +101,12 @@ pub(super) fn run(command: PortCommand, client: &Client) -> anyhow::Result<()> {
 }
 
 fn decide(args: &ExceptionArgs, keep: bool, client: &Client) -> anyhow::Result<()> {
-    let ports = args.port.span();
-    let meant = client.post(&routes::DECIDE_EXCEPTION, &ExceptionRequest { ports, keep })?;
+    let request = ExceptionRequest {
+        ports: args.port.span(),
+        address: args.port.addr,
+        keep,
+    };
+    let meant = client.post(&routes::DECIDE_EXCEPTION, &request)?;
     let effect = match keep {
         true => "stays open past this host's firewall for IPv4",
         false => "now follows this host's firewall",

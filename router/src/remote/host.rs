@@ -389,6 +389,8 @@ impl Diagnosis {
         struct Printed {
             findings: Vec<DoctorWarning>,
             #[serde(default)]
+            notes: Vec<DoctorWarning>,
+            #[serde(default)]
             addresses: Vec<SocketAddr>,
         }
         #[derive(Deserialize)]
@@ -398,7 +400,8 @@ impl Diagnosis {
         }
 
         let Ok(Printed {
-            findings,
+            mut findings,
+            notes,
             addresses,
         }) = serde_json::from_str(output)
         else {
@@ -408,6 +411,12 @@ impl Diagnosis {
                 addresses: Vec::new(),
             };
         };
+        // A closed port may be intended, but not if a new version closes it.
+        findings.extend(
+            notes
+                .into_iter()
+                .filter(|note| note.code == "published-port-dropped"),
+        );
         let findings = findings.into_iter().map(|found| (found.code, found.text));
         Self {
             findings: findings.collect(),

@@ -16,6 +16,7 @@ use crate::session::SessionInfo;
 use weft_model::layout::IPV6_MIN_MTU;
 use weft_model::objects::{ClosedPorts, Endpoint, Liveness, Member};
 use weft_model::path::Path;
+use weft_model::public::is_public;
 use weft_model::view::{Admitted, Away, Blocked, PeerView};
 use weft_model::{EndpointId, Generation, NodeId, Now, PeerNumber, wire};
 
@@ -264,6 +265,20 @@ pub(super) fn members(
         .collect();
     members.sort_by_key(|member| member.id);
     members
+}
+
+/// Returns the members for [`View::nearby`](weft_model::view::View::nearby).
+pub(super) fn nearby(replica: &Replica, peers: &Peers) -> BTreeSet<NodeId> {
+    let mut sessions = sessions_by_peer(peers);
+    sessions.retain(
+        |id, session| match (session.path, replica.catalog.node(id)) {
+            (Some(Path::Direct(at)), Some(info)) => {
+                !is_public(at.ip()) && info.host_addrs.contains(&at.ip())
+            }
+            _ => false,
+        },
+    );
+    sessions.into_keys().collect()
 }
 
 /// Largest inner packet that fits into one datagram, in bytes.

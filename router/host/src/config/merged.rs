@@ -24,7 +24,8 @@ impl Options {
     #[must_use]
     pub fn restrictions(&self) -> Self {
         let restricts = |path: &PathBuf| {
-            FileConfig::load(Some(path)).is_ok_and(|file| {
+            // A file that has become unreadable may have had some.
+            FileConfig::load(Some(path)).ok().is_none_or(|file| {
                 file.allow_publish != Allowed::default()
                     || file.options.restrictions() != Self::default()
             })

@@ -1,6 +1,7 @@
 //! Stores this host's [`Exceptions`], and keeps them up to date.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -9,7 +10,6 @@ use weft_kernel::Firewall;
 use weft_model::ErrorKind;
 use weft_model::objects::Level;
 use weft_model::ports::exceptions::{Exception, ExceptionRequest, Exceptions};
-use weft_model::ports::firewall::Access;
 use weft_model::view::View;
 
 use super::Publisher;
@@ -20,6 +20,8 @@ use crate::warning::DaemonWarning;
 
 /// The first release whose hosts respect their firewalls by default.
 const RESPECTING: Level = Level(8);
+/// Time after a boot in which the firewall and the containers of an upgraded host may still start.
+const BOOT: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
 pub struct ExceptionStore {
@@ -28,11 +30,19 @@ pub struct ExceptionStore {
     firewall: Option<watch::Receiver<Arc<Firewall>>>,
     /// The firewall whose rules have last ended exceptions.
     checked: Arc<Firewall>,
+    /// The end of the boot at which the host was upgraded.
+    booted_at: Option<Instant>,
 }
 
 impl ExceptionStore {
     /// Must be called before the node starts, which replaces the record of the previous release.
-    pub fn restore(stored: &Stored, disk: Arc<Disk>, options: &Options) -> Self {
+    /// `uptime` is that of the machine, if no daemon has run since its boot.
+    pub fn restore(
+        stored: &Stored,
+        disk: Arc<Disk>,
+        options: &Options,
+        uptime: Option<Duration>,
+    ) -> Self {
         let row = stored.get(Table::PortExceptions, &[]).unwrap_or(b"{}");
         let all = serde_json::from_slice(row).unwrap_or_else(|error| {
             warn!(%error, "can't read the exceptions of ports; the firewall decides about all");
@@ -44,10 +54,12 @@ impl ExceptionStore {
             ..Self::default()
         };
 
-        // A host that has the option already behaves as it did.
+        // A host with the option has stated what it wants.
         let is_upgrade = stored.own_level().is_some_and(|level| level < RESPECTING);
         if is_upgrade && !options.respect_firewall && !options.no_respect_firewall {
             store.change(|all| all.is_due = true);
+            let rest = uptime.and_then(|uptime| BOOT.checked_sub(uptime));
+            store.booted_at = rest.map(|rest| Instant::now() + rest);
         }
         store
     }
@@ -58,6 +70,10 @@ impl ExceptionStore {
             firewall: Some(firewall),
             ..self
         }
+    }
+
+    fn is_booting(&self) -> bool {
+        self.booted_at.is_some_and(|end| Instant::now() < end)
     }
 
     fn change<T>(&mut self, change: impl FnOnce(&mut Exceptions) -> T) -> T {
@@ -81,7 +97,9 @@ impl ExceptionStore {
     pub(super) fn update(&mut self, view: &View) -> Vec<Exception> {
         if let Some(firewall) = self.firewall.as_ref().map(|one| one.borrow().clone()) {
             let has_new_rules = !firewall.has_rules_of(&self.checked);
+            let is_booting = self.is_booting();
             self.change(|all| {
+                all.is_due |= is_booting;
                 all.grant(view, &*firewall);
                 if has_new_rules {
                     all.end_denied(&*firewall);
@@ -98,9 +116,12 @@ impl Publisher {
     pub async fn follow_firewall(self) {
         let mut changes = self.kernel.firewall.subscribe();
         while changes.changed().await.is_ok() {
-            if self.server.lock().await.exceptions.all.granted.is_empty() {
+            let server = self.server.lock().await;
+            if server.exceptions.all.granted.is_empty() && !server.exceptions.is_booting() {
                 continue;
             }
+            drop(server);
+
             if let Err(error) = self.check_host().await {
                 warn!(error = %error.0, "can't update published ports");
             }
@@ -110,6 +131,7 @@ impl Publisher {
     /// Confirms or removes exceptions, and returns them.
     pub async fn decide(&self, request: ExceptionRequest) -> Result<Vec<Exception>, ApiError> {
         let mut server = self.server.lock().await;
+        server.exceptions.booted_at = None;
         let meant = server.exceptions.change(|all| all.apply(&request));
         let disk = server.exceptions.disk.clone();
         drop(server);
@@ -128,7 +150,7 @@ impl Publisher {
         Ok(meant)
     }
 
-    /// Warns of the exceptions that keep a port open, and that the administrator has not confirmed.
+    /// Warns of the exceptions that the administrator has not confirmed.
     pub async fn exception_warnings(&self) -> Vec<DaemonWarning> {
         let publishing = self.publishing().await;
         let mut unconfirmed = publishing.exceptions;
@@ -139,15 +161,13 @@ impl Publisher {
 
         let firewall = self.kernel.firewall.borrow().clone();
         let warn = move || {
-            let warnings = unconfirmed.into_iter().filter_map(|exception| {
-                let restrictions = firewall.restrictions_of(&[exception.place]).into_iter();
-                let mut verdicts = restrictions.map(|restriction| restriction.verdict);
-                let verdict = verdicts.find(|one| one.ipv4.is_some_and(|v4| v4 != Access::Open))?;
-                Some(DaemonWarning::PortException {
-                    ports: exception.place.ports.to_string(),
+            let warnings = unconfirmed.into_iter().map(|exception| {
+                let mut restrictions = firewall.restrictions_of(&[exception.place]).into_iter();
+                DaemonWarning::PortException {
+                    ports: exception.place.to_string(),
                     application: exception.application.to_string(),
-                    allow: verdict.allow,
-                })
+                    allow: restrictions.find_map(|one| one.verdict.allow),
+                }
             });
             warnings.collect()
         };

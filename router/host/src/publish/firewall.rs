@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use weft_kernel::KernelWarning;
 use weft_model::NodeId;
 use weft_model::control::Readiness;
 use weft_model::diagnostics::Question;
@@ -25,8 +26,15 @@ impl Publisher {
         let firewall = self.kernel.firewall.borrow().clone();
         let publishing = self.publishing().await;
 
+        let has_loop = !self.kernel.status().warnings.iter().any(|warning| {
+            matches!(
+                warning,
+                KernelWarning::FirewallUnsupported { .. } | KernelWarning::LoopDropped { .. }
+            )
+        });
+
         let evaluate = move || match query {
-            None => firewall.restrictions(),
+            None => firewall.restrictions(has_loop),
             Some(_) if !publishing.respects_firewall => Vec::new(),
             Some(query) => {
                 let mut found = firewall.restrictions_of(&query.ports);

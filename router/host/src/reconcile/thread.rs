@@ -735,6 +735,7 @@ impl Worker {
         let mut guard = self
             .host
             .guard(plan, &self.record.state)
+            .inspect_err(|_| self.first_packet_loop.on_unknown_rules())
             .map_err(|error| Refused::at(Part::Host, &error))?;
 
         self.first_packet_loop

@@ -8,7 +8,7 @@ use weft_model::objects::Span;
 use weft_model::ports::firewall::Access;
 use weft_model::reach::Traffic;
 use weft_model::view::{View, node_name};
-use weft_model::{EndpointId, NodeId};
+use weft_model::{EndpointId, NodeId, Proto};
 
 use super::fault::Fault;
 use super::parties::Sender;
@@ -25,7 +25,7 @@ pub(super) struct Arrival {
 }
 
 impl Arrival {
-    /// `by` is the host with the published port. Other hosts arrive from outside too.
+    /// `by` is the host with the published port. The datagrams of other hosts arrive from outside too.
     pub(super) fn of(
         view: &View,
         sender: &Sender<'_>,
@@ -39,7 +39,7 @@ impl Arrival {
         let member = view.member(&node)?;
         let tester = match sender {
             Sender::Outside(_) => Some(host_endpoint(view, member)?.id),
-            Sender::Endpoint(from) if from.is_host() && from.node != node => None,
+            Sender::Endpoint(from) if from.node != node && proto == Proto::Udp => None,
             Sender::Endpoint(_) => return None,
         };
 

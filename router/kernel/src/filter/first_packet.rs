@@ -14,6 +14,8 @@
 //! The stages are packet priorities. The copy's gateway stands for its device: each gateway has its
 //! own MAC address, by which the filter selects. Rules name no device of weft's, because saved rules
 //! must load before weft starts.
+//!
+//! `dup` sets IPv4's flag "don't fragment" on an unfragmented copy, and newer kernels let no rule clear it.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -22,6 +24,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use weft_model::layout::{ADMITTED, LOOP_VETH};
 use weft_model::nftables::{Family, Policy, SetKind, Table};
 use weft_model::rules;
+use weft_model::view::View;
 
 use super::bridges::device_set;
 use super::host::{Guard, device_key};
@@ -29,8 +32,6 @@ use crate::firewall::needs::{Forwarded, Input};
 
 const PENDING: u32 = 0x7700_0010;
 const COPY: u32 = 0x7700_0020;
-/// A copy whose original lacks IPv4's flag "don't fragment", which `dup` sets.
-const FRAGMENTABLE_COPY: u32 = 0x7700_0030;
 
 /// Addresses of the gateways, which never appear in a packet. They are reserved (RFC 1112 §4), and
 /// for discarded traffic (RFC 6666).
@@ -71,13 +72,27 @@ impl Gateway {
 
 /// Adds the chain to which the balancer sends a first packet that is not admitted yet. Packets that
 /// return from it are translated.
-pub(super) fn judge(table: &mut Table, guard: &Guard) {
+pub(super) fn judge(table: &mut Table, view: &View, guard: &Guard) {
     if guard.judged.is_empty() {
         return table.chain("base_judge", Vec::new());
     }
 
     let containers = device_set(&guard.bridges.of_engines);
-    let mut rules = rules![containers.map(|set| format!("iifname {set} return"))];
+    let mut rules = rules![
+        // If another program has removed the rule that admits a copy, it must not circle.
+        "meta priority {COPY:#x} drop",
+        containers.map(|set| format!("iifname {set} return"))
+    ];
+    // Other members reach the backends anyway. Anyone can forge the source of a datagram.
+    let members = view.member_sources();
+    for family @ Family { ip, version, .. } in Family::BOTH {
+        let set = format!("base_members{version}");
+        let own = members.iter().filter(|one| Family::of(**one) == family);
+        let kind = format!("ipv{version}_addr");
+        table.set(&set, SetKind::Plain, &kind, own.map(ToString::to_string));
+        rules.push(format!("meta l4proto tcp {ip} saddr @{set} return"));
+    }
+
     // As in the translation, ports at one address come first.
     let (at_all, at_one): (Vec<_>, Vec<_>) = guard.judged.iter().partition(|p| p.address.is_none());
     rules.extend(at_one.into_iter().map(rule));
@@ -123,49 +138,33 @@ fn rule(port: &Forwarded) -> String {
 
 /// Returns the rule for outgoing packets that keeps copies on the host if their route is missing.
 pub(super) fn stray_copies(guard: &Guard) -> Option<String> {
-    let copies = format!("{{ {COPY:#x}, {FRAGMENTABLE_COPY:#x} }}");
-    let rule = format!("meta priority {copies} oifname != \"{LOOP_VETH}\" counter drop");
+    let rule = format!("meta priority {COPY:#x} oifname != \"{LOOP_VETH}\" counter drop");
     (!guard.judged.is_empty()).then_some(rule)
 }
 
 /// Returns the table `ip weft` or `ip6 weft`. The family `inet` has no `dup`. `devices` are those at
-/// which clients can arrive. In a user namespace, rules can't change packets.
-pub(crate) fn copying(
-    devices: &BTreeMap<Gateway, String>,
-    is_v6: bool,
-    changes_packets: bool,
-) -> Table {
+/// which clients can arrive.
+pub(crate) fn copying(devices: &BTreeMap<Gateway, String>, is_v6: bool) -> Table {
     let mut table = Table::default();
-    let restores_flag = changes_packets && !is_v6;
 
-    // Only the confirmation of the connection comes later.
-    let hook = format!("filter hook input priority {}", i32::MAX - 1);
-    let rules = rules!["meta priority {PENDING:#x} goto copy"];
+    // Only the confirmation of the connection comes later. IPv6 does that at `i32::MAX - 1`.
+    let hook = format!("filter hook input priority {}", i32::MAX - 2);
+    let rules = rules![
+        // Some firewalls drop only SYNs, and any other segment would clear the way for one. The
+        // host answers it with a reset.
+        "meta priority {PENDING:#x} tcp flags & (fin | syn | rst | ack) != syn accept",
+        "meta priority {PENDING:#x} goto copy",
+    ];
     table.base_chain("accepted", &hook, Policy::Accept, rules);
 
     let copies = devices.iter().map(|(gateway, name)| {
         let (suffix, key) = device_key(gateway.0, name);
         format!("iif{suffix} {key} dup to {} drop", gateway.address(is_v6))
     });
-    let rules = rules![
-        "meta priority set {COPY:#x}",
-        restores_flag.then(|| {
-            format!("ip frag-off & 0x4000 == 0 meta priority set {FRAGMENTABLE_COPY:#x}")
-        }),
-        copies,
-        "drop",
-    ];
+    let rules = rules!["meta priority set {COPY:#x}", copies, "drop"];
     table.chain("copy", rules);
 
-    let admit = format!("meta priority set {ADMITTED:#x}");
-    let rules = rules![
-        "meta priority {COPY:#x} meta mark set 0 {admit}",
-        restores_flag.then(|| {
-            format!(
-                "meta priority {FRAGMENTABLE_COPY:#x} meta mark set 0 ip frag-off set 0 {admit}"
-            )
-        }),
-    ];
+    let rules = rules!["meta priority {COPY:#x} meta mark set 0 meta priority set {ADMITTED:#x}"];
     // After reassembly, and before other programs' rules, which set the mark again.
     let hook = "filter hook prerouting priority raw - 10";
     table.base_chain("returned", hook, Policy::Accept, rules);

@@ -133,7 +133,7 @@ pub fn host_filter(view: &View, local: &LocalFacts, guard: &Guard) -> Table {
     outside::host_chain(&mut table, view);
     host_forward(&mut table, view, local, guard);
     if local.publishing.respects_firewall {
-        first_packet::judge(&mut table, guard);
+        first_packet::judge(&mut table, view, guard);
     }
     host_firewall::renumber(&mut table, &guard.protection);
     table

@@ -27,6 +27,8 @@ pub struct Firewall {
     pub(crate) needs: Needs,
     /// Tables of iptables-legacy whose rules can't be read.
     pub(crate) unreadable: Vec<TableFamily>,
+    /// Whether iptables-legacy has any table. The kernel reports no changes there.
+    pub(crate) uses_legacy: bool,
 }
 
 impl Firewall {
@@ -35,7 +37,7 @@ impl Firewall {
         Arc::ptr_eq(&self.tables, &other.tables)
     }
 
-    /// Whether any rule for incoming traffic exists.
+    /// Whether any rule for incoming traffic may exist.
     pub(crate) fn filters_input(&self) -> bool {
         let has_rules = |table: &Table| {
             let mut bases = table.bases(Hook::Input);
@@ -44,11 +46,11 @@ impl Firewall {
                 base.drops || rules.is_some_and(|rules| !rules.is_empty())
             })
         };
-        !self.unreadable.is_empty() || self.tables.iter().any(has_rules)
+        self.uses_legacy || self.tables.iter().any(has_rules)
     }
 
     /// Returns the restrictions of the ports that the host forwards, in order.
-    pub(crate) fn of_published(&self, files: &BootFiles) -> Vec<Restriction> {
+    pub(crate) fn of_published(&self, files: &BootFiles, has_loop: bool) -> Vec<Restriction> {
         let [input, forward] = [Hook::Input, Hook::Forward].map(|at| Named::at(&self.tables, at));
         let mut by_place: BTreeMap<Place, Vec<Forwarded>> = BTreeMap::new();
         // An exception splits a range only for IPv4.
@@ -68,9 +70,10 @@ impl Firewall {
                 let forwarded = by_class.entry(forward.class(port));
                 let forwarded = *forwarded.or_insert_with(|| self.when_forwarded(port));
                 let incoming = match port.input {
-                    Input::Judged => at_input,
-                    Input::Excepted if at_input != Access::Open => Access::Exception,
-                    Input::Excepted | Input::Bypassed => Access::Open,
+                    Input::Judged if has_loop => at_input,
+                    Input::Judged => Access::Closed,
+                    Input::Excepted => Access::Exception,
+                    Input::Bypassed => Access::Open,
                 };
                 Some((incoming, forwarded))
             });
@@ -169,11 +172,27 @@ impl Firewall {
         drops.collect()
     }
 
+    /// Whether a rule for these very ports drops their clients at all uplinks.
     fn is_denied(&self, place: Place) -> bool {
         let packets = self.packets(place, false, self.entrances(place));
-        let mut drops = packets.iter().flat_map(|packet| self.default_drops(packet));
-        // ufw only spares its log some ports this way.
-        drops.any(|(_, drop)| drop.is_specific && !drop.at.chain.starts_with("ufw-skip-to-policy"))
+        !packets.is_empty() && packets.iter().all(|packet| self.denies(packet))
+    }
+
+    fn denies(&self, packet: &Packet) -> bool {
+        // A range that reaches the first or the last port is a default.
+        let ends = [1, u16::MAX].into_iter().flat_map(|end| {
+            self.default_drops(&Packet {
+                port: packet.port.map(|(proto, _)| (proto, end)),
+                ..packet.clone()
+            })
+        });
+        let defaults: Vec<_> = ends.map(|(_, drop)| drop.at).collect();
+
+        self.default_drops(packet).iter().any(|(_, drop)| {
+            // ufw only spares its log some ports this way.
+            let is_quiet = drop.at.chain.starts_with("ufw-skip-to-policy");
+            drop.is_specific && !is_quiet && !defaults.contains(&drop.at)
+        })
     }
 
     fn parts_where(&self, place: Place, condition: impl Fn(Place) -> bool) -> Vec<Span> {

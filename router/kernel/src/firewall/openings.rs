@@ -207,8 +207,9 @@ impl Openings {
                 let possible = rules.possible(base, &packet, &Ranges::all());
                 !possible.dropped.is_empty()
             });
-            if is_dropped {
-                let first = rules.chains.get(&base.name).and_then(|rules| rules.first());
+            let first = rules.chains.get(&base.name).and_then(|rules| rules.first());
+            // A new route would follow the copy's destination, which is this host.
+            if is_dropped || (base.reroutes && first.is_some()) {
                 let at = Position {
                     chain: base.name.clone(),
                     rule: first.map(|rule| rule.handle),
@@ -271,6 +272,7 @@ pub(super) fn unlinked_docker_user(rules: &Chains) -> Option<Base> {
         name: DOCKER_USER.to_owned(),
         hook: Hook::Forward,
         drops: false,
+        reroutes: false,
     })
 }
 

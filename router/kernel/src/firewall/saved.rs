@@ -37,6 +37,7 @@ pub(crate) fn parse(family: TableFamily, text: &str) -> Table {
                     name,
                     hook,
                     drops: policy == "DROP",
+                    reroutes: false,
                 });
             }
             ["-A", chain, ref rest @ ..] => {

@@ -48,6 +48,7 @@ impl Table {
             name: chain.to_owned(),
             hook: Hook::Elsewhere,
             drops: false,
+            reroutes: false,
         };
         self.family.versions().iter().all(|&is_v6| {
             [false, true].into_iter().all(|is_reply| {

@@ -51,6 +51,8 @@ pub(crate) struct Base {
     pub(crate) hook: Hook,
     /// Whether the policy is `drop`.
     pub(crate) drops: bool,
+    /// Whether it has the type `route`, so that a changed mark gives a packet another route.
+    pub(crate) reroutes: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

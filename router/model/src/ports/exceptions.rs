@@ -2,6 +2,7 @@
 //! host was upgraded. Only an upgrade creates them.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +22,17 @@ pub struct Exception {
 }
 
 impl Exception {
+    fn with_ports(&self, ports: Span) -> Self {
+        let place = Place {
+            ports,
+            ..self.place
+        };
+        Self {
+            place,
+            ..self.clone()
+        }
+    }
+
     /// Returns the part of a new port of an application that this exception would open.
     pub fn part_for(&self, place: Place, application: &Application) -> Option<Span> {
         let part = self.place.ports.shared(&place.ports)?;
@@ -39,6 +51,9 @@ impl Exception {
 #[serde(deny_unknown_fields)]
 pub struct ExceptionRequest {
     pub ports: Span,
+    /// Without it, the request is for all addresses.
+    #[serde(default)]
+    pub address: Option<IpAddr>,
     pub keep: bool,
 }
 
@@ -67,13 +82,7 @@ impl Exceptions {
         let parts = self.granted.iter().flat_map(|exception| {
             let denied = firewall.denied(exception.place);
             let rest = exception.place.ports.without(denied).into_iter();
-            rest.map(|ports| Exception {
-                place: Place {
-                    ports,
-                    ..exception.place
-                },
-                ..exception.clone()
-            })
+            rest.map(|ports| exception.with_ports(ports))
         });
         self.granted = parts.collect();
     }
@@ -133,14 +142,63 @@ impl Exceptions {
         }
     }
 
-    /// Confirms or removes the exceptions that have one of the ports, and returns them.
+    /// Confirms or removes the parts of exceptions that have these ports, and returns them.
     pub fn apply(&mut self, request: &ExceptionRequest) -> Vec<Exception> {
-        let is_meant = |e: &mut Exception| e.place.ports.meets(&request.ports).is_some();
-        let mut meant: Vec<Exception> = self.granted.extract_if(.., is_meant).collect();
+        let mut meant = Vec::new();
+        for old in std::mem::take(&mut self.granted) {
+            let is_there = request.address.is_none() || request.address == old.place.address;
+            let part = old.place.ports.shared(&request.ports).filter(|_| is_there);
+            let rest = old
+                .place
+                .ports
+                .without(part.into_iter().collect())
+                .into_iter();
+            self.granted.extend(rest.map(|ports| old.with_ports(ports)));
+            meant.extend(part.map(|ports| old.with_ports(ports)));
+        }
+
         if request.keep {
-            meant.iter_mut().for_each(|e| e.is_confirmed = true);
+            for exception in &mut meant {
+                exception.is_confirmed = true;
+            }
             self.granted.extend(meant.iter().cloned());
         }
         meant
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Proto;
+
+    const STORED: &str = r#"{"granted":[{"proto":"tcp","first":8000,"last":8100,"application":{"project":"shop"},"is_confirmed":false}],"is_due":false,"absent":[]}"#;
+
+    fn request(port: u16, address: Option<IpAddr>, keep: bool) -> ExceptionRequest {
+        let ports = Span::new(Proto::Tcp, port, 1);
+        ExceptionRequest {
+            ports,
+            address,
+            keep,
+        }
+    }
+
+    #[test]
+    fn a_request_changes_only_its_own_ports() {
+        let mut all: Exceptions = serde_json::from_str(STORED).unwrap();
+        assert_eq!(serde_json::to_string(&all).unwrap(), STORED);
+        assert_eq!(
+            all.apply(&request(8005, Some([192, 0, 2, 1].into()), false)),
+            []
+        );
+        assert_eq!(all.apply(&request(8005, None, false)).len(), 1);
+        assert_eq!(all.apply(&request(8100, None, true)).len(), 1);
+
+        let left = all
+            .granted
+            .iter()
+            .map(|e| (e.place.ports.first, e.place.ports.last, e.is_confirmed));
+        let expected = [(8000, 8004, false), (8006, 8099, false), (8100, 8100, true)];
+        assert_eq!(left.collect::<Vec<_>>(), expected);
     }
 }

@@ -126,7 +126,7 @@ impl Verdict {
         match &self.allow {
             Some(command) => format!("{state}; to open it for all clients: {command}"),
             None if is_unknown => format!("{state}: weft can't evaluate a rule, such as an ipset"),
-            None => format!("{state}, by a rule for forwarded traffic; see: weft doctor"),
+            None => format!("{state}; for the cause, see: weft doctor"),
         }
     }
 }

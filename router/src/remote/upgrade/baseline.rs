@@ -10,7 +10,7 @@ use crate::remote::host::DoctorWarnings;
 /// Codes that report a failure of weft itself.
 ///
 /// INVARIANT: each release that has the feature reports its failure with this code.
-pub(super) const FAILURES: [&str; 24] = [
+pub(super) const FAILURES: [&str; 27] = [
     "addresses-missing",
     "attachment-unreadable",
     "configuration-invalid",
@@ -18,12 +18,14 @@ pub(super) const FAILURES: [&str; 24] = [
     "disk-refuses",
     "docker-network",
     "external-impaired",
+    "firewall-unsupported",
     "host-lacks",
     "kernel-refuses",
     "kubernetes-unreachable",
     "left-out",
     "let-in-by-removed",
     "list-unavailable",
+    "loop-dropped",
     "metrics-refused",
     "names-silent",
     "no-answer",
@@ -32,6 +34,7 @@ pub(super) const FAILURES: [&str; 24] = [
     "peer-down",
     "port-held",
     "port-lost",
+    "published-port-dropped",
     "removed",
     "starting",
     "state-unusable",

@@ -13,6 +13,7 @@ mod docker;
 mod ends;
 mod external;
 mod firewalls;
+pub(crate) mod matrix;
 mod platforms;
 mod podman;
 mod ports;

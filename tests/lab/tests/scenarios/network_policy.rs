@@ -375,3 +375,19 @@ fn a_node_warns_about_policies_without_effect() {
         "NetworkPolicy x/p allows nothing",
     );
 }
+
+#[test]
+fn a_host_port_bypasses_the_rules_for_incoming_traffic() {
+    let nodes = Nodes::new("netpol-host-port");
+    let host = &nodes.hosts[0];
+    host.paste("iptables -A INPUT -p tcp --dport 8080 -j DROP")
+        .ok();
+    let host_port = json!({"portMappings": [{"hostPort": 8080, "containerPort": 80}]});
+    let server = nodes.schedule(0, "x/a").start(&host_port);
+
+    let machine = nodes.lab.client("outside", host.subnet());
+    let outside = Site::open(&machine.netns().path());
+    nodes.lab.wait("the pod answers", 20, || {
+        outside.reaches(&server.site, (host.v4(), 8080).into(), Protocol::Tcp, true)
+    });
+}

@@ -3,6 +3,7 @@
 //! downgraded under load.
 
 mod compose;
+mod firewalls;
 mod levels;
 mod state;
 mod traffic;

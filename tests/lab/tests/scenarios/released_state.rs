@@ -6,6 +6,10 @@ use std::path::Path;
 use serde_json::{Map, Value};
 use weft_lab::{Host, Lab, Names};
 
+use crate::disks::warning;
+use crate::firewalls::incoming::DENY;
+use crate::ports::{leads_to, server};
+
 const VECTORS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../vectors");
 const COMPOSE_PS: &str = "compose -p shop ps";
 
@@ -64,9 +68,8 @@ fn list(host: &Host, command: &str) -> Value {
     host.weft(&args).json()
 }
 
-fn lists_everything(version: &Path) {
-    let lab = Lab::new("released-state");
-    let host = lab.host("h1", &lab.subnet("a"));
+/// Starts today's daemon on the state directory of a release.
+fn start(host: &Host, version: &Path) -> Names {
     fs::create_dir_all(host.state_dir()).unwrap();
     let paths = [version.join("state.tar.gz"), host.state_dir()];
     let [archive, state_dir] = paths.each_ref().map(|path| path.to_str().unwrap());
@@ -84,6 +87,13 @@ fn lists_everything(version: &Path) {
     ]);
     host.run(&Vec::from_iter(up.iter().map(String::as_str)))
         .ok();
+    names
+}
+
+fn lists_everything(version: &Path) {
+    let lab = Lab::new("released-state");
+    let host = lab.host("h1", &lab.subnet("a"));
+    let _names = start(&host, version);
 
     let listings = fs::read(version.join("listings.json")).unwrap();
     let listings: Map<String, Value> = serde_json::from_slice(&listings).unwrap();
@@ -114,4 +124,42 @@ fn daemon_lists_everything_in_the_state_directories_of_releases() {
     for version in versions {
         lists_everything(&version);
     }
+}
+
+#[test]
+fn the_upgrade_keeps_ports_open_that_only_a_default_closes() {
+    let lab = Lab::new("released-exceptions");
+    let host = lab.host("h1", &lab.subnet("a"));
+    let stranger = lab.client("stranger", &lab.subnet("o"));
+    host.paste(DENY).ok();
+    host.paste("iptables -A INPUT -p udp --dport 5060 -j DROP; iptables -A INPUT -p tcp --dport 1:9000 -j DROP")
+        .ok();
+    let _names = start(&host, &Path::new(VECTORS).join("0.7.0"));
+
+    let listed = || host.weft(&["port", "exception", "ls"]).ok();
+    lab.wait("the services have exceptions", 20, || {
+        listed().contains("2525/tcp") && listed().contains("5061-5070/udp")
+    });
+    assert!(warning(&host, "port-exception").is_some());
+
+    let _backend = host.serve_with("backend", &["--label", "tier=mail"]);
+    host.paste(
+        "weft service update mail --select tier=mail --port 80 --publish 2525:80 --no-health",
+    )
+    .ok();
+    let to = format!("{}:2525", host.v4());
+    leads_to(&lab, &stranger, &to, "backend");
+    assert_eq!(
+        server(&stranger, "tcp", &format!("[{}]:2525", host.v6())),
+        ""
+    );
+
+    host.paste("iptables -I INPUT -p tcp --dport 2525 -j DROP")
+        .ok();
+    lab.wait("the rule ends the exception", 20, || {
+        !listed().contains("2525")
+    });
+    lab.wait("the port closes", 20, || {
+        server(&stranger, "tcp", &to).is_empty()
+    });
 }

@@ -108,7 +108,10 @@ impl Connected {
         let disk = Arc::new(disk);
         let attachments = Attachments::restore(&parts.stored);
         let docker = Arc::new(DockerState::restore(&parts.stored));
-        let exceptions = ExceptionStore::restore(&parts.stored, disk.clone(), &config.options);
+        let uptime = nix::time::clock_gettime(nix::time::ClockId::CLOCK_BOOTTIME).ok();
+        let uptime = uptime.filter(|_| facts.fresh).map(Into::into);
+        let exceptions =
+            ExceptionStore::restore(&parts.stored, disk.clone(), &config.options, uptime);
         log_warnings(&weft_host::containers::warnings(&attachments));
 
         let node = Node::new(

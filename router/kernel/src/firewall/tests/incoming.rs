@@ -42,7 +42,7 @@ fn a_verdict_is_certain_or_unknown() {
         ("INPUT --match-set bans src -j DROP", Unknown),
         ("INPUT -j NFQUEUE", Unknown),
     ] {
-        let found = firewall(rules).of_published(&BootFiles::default());
+        let found = firewall(rules).of_published(&BootFiles::default(), true);
         let access = found.first().map_or(Open, |one| one.verdict.main());
         assert_eq!(access, expected, "{rules}");
     }
@@ -53,7 +53,7 @@ fn an_exception_shows_only_where_it_has_an_effect() {
     for (rules, expected) in [("INPUT -j DROP", Some(Exception)), (ONLY_LOCAL, None)] {
         let mut firewall = firewall(rules);
         firewall.needs.published[0].input = Input::Excepted;
-        let found = firewall.of_published(&BootFiles::default());
+        let found = firewall.of_published(&BootFiles::default(), true);
         assert_eq!(found.first().map(|one| one.verdict.main()), expected);
     }
 }

@@ -93,6 +93,11 @@ impl FirstPacketLoop {
         }
     }
 
+    /// Makes all first packets take the loop, because the host's rules can't be read.
+    pub fn on_unknown_rules(&mut self) {
+        self.unfiltered = None;
+    }
+
     pub fn warning(&self) -> Option<KernelWarning> {
         self.failure.clone()
     }
@@ -139,7 +144,7 @@ impl FirstPacketLoop {
         let text: String = families
             .map(|family| {
                 let is_v6 = family == TableFamily::Ip6;
-                let table = copying(devices, is_v6, plan.needs.changes_packets);
+                let table = copying(devices, is_v6);
                 replacing(&format!("{} {NFT_TABLE}", family.word()), table)
             })
             .collect();
@@ -210,10 +215,13 @@ fn create_device(host: &Host, netns: &WeftNetns) -> Result<()> {
     host.with(|ns| ns.rtnl.wait_running(LOOP_VETH).doing(doing))
 }
 
-/// Returns the rules of both tables.
+/// Returns the rules of both tables, except those of a dormant one.
 fn listed() -> io::Result<Vec<Vec<u8>>> {
     let mut all = Vec::new();
     for family in FAMILIES {
+        if nfnetlink::is_dormant(family, NFT_TABLE)? {
+            continue;
+        }
         let rules = nfnetlink::list_rules(family, NFT_TABLE, None)?.into_iter();
         // The header has the generation.
         all.extend(rules.filter_map(|rule| Some(rule.body.get(nfnetlink::HEADER..)?.to_vec())));

@@ -98,6 +98,8 @@ pub(crate) struct Chain {
     /// `None` for regular chains, which other chains jump to.
     pub(crate) hook: Option<Hook>,
     pub(crate) drops: bool,
+    /// Whether it has the type `route`.
+    pub(crate) reroutes: bool,
 }
 
 /// An nf_tables transaction, which is applied completely or not at all.
@@ -200,7 +202,10 @@ fn read_chain(body: &[u8]) -> Option<Chain> {
     let family = TableFamily::from_number(*body.first()?);
     let attributes = body.get(HEADER..)?;
 
-    let is_nat = attribute(attributes, NFTA_CHAIN_TYPE).is_some_and(|kind| text(kind) == "nat");
+    let kind = attribute(attributes, NFTA_CHAIN_TYPE)
+        .map(text)
+        .unwrap_or_default();
+    let is_nat = kind == "nat";
     let number = attribute(attributes, NFTA_CHAIN_HOOK)
         .map(|hook| attribute(hook, NFTA_HOOK_HOOKNUM).and_then(be32));
     let hook = number.map(|number| match number {
@@ -218,6 +223,7 @@ fn read_chain(body: &[u8]) -> Option<Chain> {
         name: text(attribute(attributes, NFTA_CHAIN_NAME)?),
         hook,
         drops: attribute(attributes, NFTA_CHAIN_POLICY).and_then(be32) == Some(NF_DROP),
+        reroutes: kind == "route",
     })
 }
 

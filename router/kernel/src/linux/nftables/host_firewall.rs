@@ -143,8 +143,10 @@ impl HostFirewall {
         }
 
         let unreadable = self.legacy.unreadable().to_vec();
+        let uses_legacy = self.legacy.is_used();
         let has_same_tables = Arc::ptr_eq(&tables, &last.tables);
         if has_same_tables
+            && uses_legacy == last.uses_legacy
             && (needs, &devices, &unreadable) == (&last.needs, &last.devices, &last.unreadable)
         {
             return Ok(());
@@ -160,6 +162,7 @@ impl HostFirewall {
             devices,
             needs: needs.clone(),
             unreadable,
+            uses_legacy,
         });
         Ok(())
     }
@@ -206,8 +209,9 @@ impl HostFirewall {
 
 impl Firewall {
     /// Returns the restrictions of the ports that the host forwards, in order. It reads files.
-    pub fn restrictions(&self) -> Vec<Restriction> {
-        self.of_published(&boot_files())
+    /// `has_loop`: accepted first packets return to their devices.
+    pub fn restrictions(&self, has_loop: bool) -> Vec<Restriction> {
+        self.of_published(&boot_files(), has_loop)
     }
 
     /// Like [`Self::restrictions`], for ports that are not published yet. It considers only the rules
@@ -270,6 +274,7 @@ fn read_tables(legacy: &[Table]) -> io::Result<Vec<Table>> {
                 name: chain.name,
                 hook,
                 drops: chain.drops,
+                reroutes: chain.reroutes,
             });
             found
                 .entry((chain.family, chain.table))

@@ -25,6 +25,8 @@ pub(crate) struct IptablesLegacy {
     tables: Vec<Table>,
     /// Tables whose program is missing: a container may have created them.
     unreadable: Vec<TableFamily>,
+    /// Whether any table exists.
+    is_used: bool,
 }
 
 impl IptablesLegacy {
@@ -39,6 +41,10 @@ impl IptablesLegacy {
         &self.unreadable
     }
 
+    pub(crate) fn is_used(&self) -> bool {
+        self.is_used
+    }
+
     fn read() -> Self {
         let mut found = Self {
             read_at: Some(Instant::now()),
@@ -46,11 +52,9 @@ impl IptablesLegacy {
         };
         for (family, file, program) in KINDS {
             let names = std::fs::read_to_string(format!("/proc/thread-self/net/{file}"));
-            if names
-                .unwrap_or_default()
-                .lines()
-                .any(|name| name == "filter")
-            {
+            let names = names.unwrap_or_default();
+            found.is_used |= !names.is_empty();
+            if names.lines().any(|name| name == "filter") {
                 match save(program) {
                     Some(text) => found.tables.push(saved::parse(family, &text)),
                     None => found.unreadable.push(family),

@@ -23,6 +23,7 @@ mod load;
 mod manager;
 mod reuse;
 mod runs;
+mod scan;
 mod steady;
 mod strangers;
 mod web;
@@ -49,6 +50,7 @@ const USAGE: &str = "usage:
   lab-tool hold ADDR:PORT [--from ADDR:PORT]    one TCP connection, a question every 100 ms, for ever
   lab-tool reuse tcp|udp CLIENT N ADDR:PORT...  N questions, to each server in turn from one port of that address, then from
                                                 the next; prints `answered N failed M slowest T ms`
+  lab-tool scan ADDR:PORT...                    asks all at once by TCP; prints `ADDR:PORT NAME` for each answer
   lab-tool linger ADDR:PORT                     one TCP connection and question, then waits for more to come
   lab-tool endure FILE 'KIND LABEL=ADDR:PORT'...
                                                 clients (busy, idle, new, lookup) until FILE exists
@@ -131,6 +133,7 @@ fn run(words: &[&str]) -> Result<()> {
         }
         ["endure", stop, clients @ ..] => endure::endure(stop.as_ref(), clients),
         ["knock", clients @ ..] => knock::knock(clients),
+        ["scan", all @ ..] => scan::scan(all),
         ["linger", to] => linger(to.parse()?),
         ["join", group] => groups::join(group.parse()?),
         ["count-group", group] => groups::count_group(group.parse()?),

@@ -1,4 +1,5 @@
-//! Common firewalls protect weft's published ports as they protect a port on Docker's bridge.
+//! Common firewalls protect weft's published ports as they protect a port on Docker's bridge, and a
+//! plain server.
 
 mod generated;
 mod managers;
@@ -47,6 +48,7 @@ FLAGS=--noflush {PERSISTENT}"
         install: &install,
         reload: "systemctl restart rules",
         closed: &[V4, V6],
+        denies_incoming: false,
         advised: &[],
         loads_before_weft: true,
     });
@@ -62,7 +64,10 @@ fn docker_user_with_return() {
     docker_user("user-return", "RETURN");
 }
 
-const UFW: &str = "ufw --force enable; systemctl enable ufw";
+const UFW: &str = "for client in $ALLOWED4 $ALLOWED6; do
+    ufw allow from $client to any port 8080:8082 proto tcp
+done
+ufw --force enable; systemctl enable ufw";
 
 #[test]
 fn ufw_without_rules_for_forwarded_traffic() {
@@ -71,7 +76,8 @@ fn ufw_without_rules_for_forwarded_traffic() {
         install: UFW,
         reload: "ufw reload",
         closed: &[V6],
-        advised: &[V6],
+        denies_incoming: true,
+        advised: &[],
         loads_before_weft: true,
     });
 }
@@ -88,7 +94,6 @@ fn ufw_docker(commands: &str) -> String {
 -A DOCKER-USER -d 10.0.0.0/8,172.16.0.0/12 -p tcp --syn -j DROP
 COMMIT
 END
-ufw allow from $ALLOWED6 to any port 8080:8082 proto tcp
 {commands}
 {UFW}"
     )
@@ -101,6 +106,7 @@ fn ufw_with_a_rule_for_the_container_s_port() {
         install: &ufw_docker("ufw route allow from $ALLOWED4 to any port 80 proto tcp"),
         reload: "ufw reload",
         closed: &[V4, V6],
+        denies_incoming: true,
         advised: &[],
         loads_before_weft: true,
     });
@@ -113,6 +119,7 @@ fn ufw_with_a_rule_for_the_container_s_address() {
         install: &ufw_docker("ufw route allow from $ALLOWED4 to 172.17.0.2 port 80 proto tcp"),
         reload: "ufw reload",
         closed: &[V4, V6],
+        denies_incoming: true,
         advised: &[V4],
         loads_before_weft: true,
     });
@@ -122,10 +129,15 @@ fn ufw_with_a_rule_for_the_container_s_address() {
 fn firewalld() {
     compare(&Setup {
         name: "firewalld-bridge",
-        install: "systemctl enable --now firewalld; firewall-cmd --list-all; systemctl restart docker",
+        install: "systemctl enable --now firewalld
+            allow() {
+                firewall-cmd --permanent --add-rich-rule=\"rule family=$1 source address=$2 port port=8080-8082 protocol=tcp accept\"
+            }
+            allow ipv4 $ALLOWED4; allow ipv6 $ALLOWED6; firewall-cmd --reload; systemctl restart docker",
         reload: "firewall-cmd --reload",
         closed: &[V6],
-        advised: &[V6],
+        denies_incoming: true,
+        advised: &[],
         loads_before_weft: true,
     });
 }
@@ -142,7 +154,9 @@ tee /etc/iptables/rules.v4 >/etc/iptables/rules.v6 <<END
 -A INPUT -j REJECT
 -A FORWARD -j REJECT
 COMMIT
-END";
+END
+sed -i \"/-i lo/a -A INPUT -s $ALLOWED4 -p tcp -j ACCEPT\" /etc/iptables/rules.v4
+sed -i \"/-i lo/a -A INPUT -s $ALLOWED6 -p tcp -j ACCEPT\" /etc/iptables/rules.v6";
 
 #[test]
 fn saved_iptables_rules() {
@@ -151,7 +165,8 @@ fn saved_iptables_rules() {
         install: &format!("{ORACLE}{PERSISTENT}systemctl restart docker"),
         reload: "systemctl restart rules docker",
         closed: &[V6],
-        advised: &[V6],
+        denies_incoming: true,
+        advised: &[],
         loads_before_weft: true,
     });
 }
@@ -164,6 +179,7 @@ table inet filter {
         ct state established,related accept
         iif lo accept
         meta l4proto ipv6-icmp accept
+        ip saddr $ALLOWED4 tcp dport 8080-8082 accept
         ip6 saddr { $ALLOWED6, 2001:db8:77::/48 } tcp dport { 22, 8080-8082 } accept
     }
     chain forward {
@@ -183,6 +199,7 @@ fn saved_nftables_rules() {
         install: NFTABLES,
         reload: "systemctl reload nftables; systemctl restart docker",
         closed: &[V4, V6],
+        denies_incoming: true,
         advised: &[V4, V6],
         loads_before_weft: true,
     });
@@ -196,6 +213,7 @@ fn saved_nftables_rules_that_include_weft_s() {
         reload: "(echo flush ruleset; nft list ruleset) >/etc/nftables.conf
             systemctl reload nftables; systemctl restart docker",
         closed: &[V4, V6],
+        denies_incoming: true,
         advised: &[V4, V6],
         loads_before_weft: true,
     });
@@ -226,6 +244,7 @@ fail2ban-client set nginx-http-auth banip $STRANGER4";
         install,
         reload: "fail2ban-client reload --restart",
         closed: &[V4],
+        denies_incoming: false,
         advised: &[],
         loads_before_weft: false,
     });

@@ -155,12 +155,13 @@ fn ufw_decides_as_for_a_plain_server_also_with_its_default_for_outgoing_traffic(
     ufw.run("ufw allow 6783/udp");
     h1.weft(&words("port ls")).ok();
     stage.expect(friend, &h1.addrs(), &[PLAIN, NEAR, FAR], false);
-    // The other host has no firewall, and containers and the host's own programs are no outside clients.
+    // The other host has no firewall, and containers and hosts are no outside clients.
     stage.expect(friend, &stage.h2.addrs(), &[NEAR, FAR], true);
     for port in [NEAR, FAR] {
         let to = format!("{}:{port}", h1.v4());
         h1.tool(&["ask", "tcp", &to]).ok();
         stage.near.ask("tcp", &to).ok();
+        stage.h2.tool(&["ask", "tcp", &to]).ok();
         stage.far.ask("tcp", &to).ok();
     }
 
@@ -227,6 +228,8 @@ fn each_uplink_and_floating_address_has_its_own_verdict_behind_strict_path_filte
         let h1 = lab.host("h1", &lab.subnet("a"));
         uplinks = Some(lab.two_uplinks(&h1, &lab.subnet("c")));
         h1.netns().sysctl("net.ipv4.conf.all.rp_filter", "1");
+        // As with Docker, the strict check of a translated packet ignores rules for sources.
+        h1.netns().sysctl("net.ipv4.conf.eth1.rp_filter", "2");
         h1
     });
     let Stage { h1, stranger, .. } = &stage;
@@ -379,16 +382,40 @@ fn the_switch_gives_docker_s_behaviour_until_the_user_ends_it() {
 }
 
 #[test]
-fn a_long_list_for_the_published_number_of_forwarded_traffic_applies() {
-    let stage = Stage::new("incoming-number");
-    let others = (0..3000).map(|n| format!("3fff:0:{:x}::/48", n * 2));
-    let banned = stage.stranger.v6();
-    stage.h1.netns().nft(&format!(
-        "table inet mine {{
-            set bans {{ type ipv6_addr; flags interval; elements = {{ {banned}, {} }}; }}
-            chain routed {{ type filter hook forward priority 0; ip6 saddr @bans th dport {FAR} drop; }}
-        }}",
-        Vec::from_iter(others).join(", ")
-    ));
-    stage.serves_only_the_friend_at(&[stage.h1.v6().into()], &[FAR]);
+fn marks_for_outgoing_packets_and_drops_of_syns_alone_work_as_for_a_plain_server() {
+    let stage = Stage::new("incoming-odd");
+    let Stage { h1, stranger, .. } = &stage;
+    stage.for_both(
+        "$t -t mangle -A OUTPUT -p tcp --dport 8080:8082 -j MARK --set-mark 2
+        $t -A INPUT ! -s $friend -p tcp --syn -j DROP; $t -A INPUT ! -s $friend -p udp --dport 8080:8082 -j DROP",
+    );
+    stage.serves_only_the_friend();
+
+    // The stranger's segment without SYN must create no translation.
+    stranger.netns().nft(
+        "table inet mine { chain out { type filter hook output priority 0; tcp dport 8081 tcp flags set ack; }; }",
+    );
+    stage.sh("nft 'table inet mine { chain routed { type filter hook forward priority 0; tcp flags ack counter; }; }'");
+    assert_eq!(
+        crate::ports::server(stranger, "tcp", &format!("{}:{NEAR}", h1.v4())),
+        ""
+    );
+    let counted = h1.paste("nft list table inet mine").ok();
+    assert!(counted.contains("packets 0 "), "{counted}");
+}
+
+#[test]
+fn members_on_a_private_network_need_no_rule_but_their_neighbours_do() {
+    let lab = Lab::new("incoming-private");
+    let private = lab.nat("home", &lab.subnet("a"));
+    let [h1, h2] = lab.pair_with(&private, [&[], &[]]);
+    let neighbour = lab.client("neighbour", &private);
+    let _web = h1.serve_with("web", &words("-p 8080:80"));
+    let to = format!("{}:8080", h1.v4());
+    crate::ports::leads_to(&lab, &neighbour, &to, "web");
+
+    h1.run(&["sh", "-ec", DENY]).ok();
+    h1.weft(&words("port ls")).ok();
+    crate::ports::leads_to(&lab, &h2, &to, "web");
+    assert_eq!(crate::ports::server(&neighbour, "tcp", &to), "");
 }

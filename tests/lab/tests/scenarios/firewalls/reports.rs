@@ -53,7 +53,7 @@ fn commands_name_a_closed_port_and_the_command_that_opens_it() {
     let (status, answer) = readiness(&h2, "8080");
     assert_eq!(
         (status, &answer["code"]),
-        (3, &"unknown".into()),
+        (3, &"port-unknown".into()),
         "{answer}"
     );
     lists(&lab, &h1, "unknown for IPv4");

@@ -45,10 +45,23 @@ pub(super) struct Setup<'a> {
     pub(super) reload: &'a str,
     /// Versions in which the stranger does not reach the bridge.
     pub(super) closed: &'a [Version],
+    /// Whether the rules for incoming traffic keep the stranger from weft's ports in both versions.
+    pub(super) denies_incoming: bool,
     /// Versions in which the allowed client needs the rules that `weft doctor` prints.
     pub(super) advised: &'a [Version],
     /// Whether the rules exist at boot by the time that weft starts.
     pub(super) loads_before_weft: bool,
+}
+
+impl Setup<'_> {
+    /// Returns the versions in which the stranger does not reach weft's ports.
+    fn closed_on_weft(&self) -> &[Version] {
+        if self.denies_incoming {
+            &VERSIONS
+        } else {
+            self.closed
+        }
+    }
 }
 
 struct Scene<'a> {
@@ -79,7 +92,7 @@ pub(super) fn compare(setup: &Setup<'_>) {
 
     h2.up(&[]);
     let _far = h2.serve_with("far", &["-p", "8082:80"]);
-    scene.stranger_stays_out_during("the installation", setup.closed, |scene| {
+    scene.stranger_stays_out_during("the installation", setup.closed_on_weft(), |scene| {
         scene.install_weft()
     });
     scene.follow_doctor();
@@ -91,7 +104,7 @@ pub(super) fn compare(setup: &Setup<'_>) {
     scene.check("after a reload");
     scene.server.switch_off();
     let closed = if setup.loads_before_weft {
-        setup.closed
+        setup.closed_on_weft()
     } else {
         &[]
     };
@@ -206,8 +219,9 @@ impl Scene<'_> {
             } else {
                 Version::V4
             };
-            let is_optional =
-                found["code"] == "published-port-dropped" && !self.setup.advised.contains(&version);
+            let is_optional = found["code"] == "port-restricted"
+                || found["code"] == "published-port-dropped"
+                    && !self.setup.advised.contains(&version);
             if !is_optional && let Some(remedy) = found["remedy"].as_str() {
                 let client = version.of(&self.allowed).to_string();
                 commands.push(
@@ -290,7 +304,7 @@ impl Scene<'_> {
                 || reaches(&self.stranger, self.at(version, BRIDGE)) != is_closed,
             );
             closed.push(SocketAddr::new(version.private(2), 80));
-            if is_closed {
+            if self.setup.closed_on_weft().contains(&version) {
                 closed.extend(PORTS.map(|port| self.at(version, port)));
             }
         }
