@@ -464,7 +464,7 @@ fn the_firewall_decides_about_a_port_that_is_left_to_podman() {
         leave_ports_to_podman(&h1);
         h1
     });
-    stage.admit_by_ipset();
+    stage.admit_friend();
     stage.serves_only_the_friend();
     stage.h1.weft(&["restart"]).ok();
     stage.serves_only_the_friend();

@@ -68,12 +68,12 @@ impl Stage {
         ));
     }
 
-    fn admit_friend(&self) {
+    pub(crate) fn admit_friend(&self) {
         self.sh(DENY);
         self.for_both("$t -A INPUT -s $friend -j ACCEPT");
     }
 
-    pub(crate) fn admit_by_ipset(&self) {
+    fn admit_by_ipset(&self) {
         self.sh(DENY);
         self.for_both(
             "ipset create $family hash:ip family $family; ipset add $family $friend
