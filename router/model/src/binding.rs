@@ -106,8 +106,9 @@ pub fn bind_rules(view: &View, changes: &[PolicyChange]) -> Result<Vec<PolicyCha
                 }
             }
             PolicyChange::Remove(typed) => {
-                let rule = meant(typed, &shown)?.unwrap_or(typed);
-                stored.push(PolicyChange::Remove(stored_form(rule)));
+                let rule = meant(typed, &shown)?;
+                let found = view.rules.iter().find(|known| Some(&known.shown()) == rule);
+                stored.push(PolicyChange::Remove(found.unwrap_or(typed).clone()));
             }
             PolicyChange::Mode(_) => stored.push(change.clone()),
         }
@@ -122,10 +123,13 @@ fn new_rule(view: &View, namesakes: &Namesakes<'_>, typed: &Rule) -> Result<Rule
         return Ok(unchanged);
     }
 
-    let bind = |end: &Selector, is_added: bool| {
-        let Some(name) = end.bare_name().filter(|_| !is_added) else {
+    let bind = |end: &Selector, is_destination: bool| {
+        let Some(name) = end.bare_name() else {
             return Ok(end.clone().without_star());
         };
+        if let Some(defined) = defined(view, name, is_destination) {
+            return Ok(defined);
+        }
         match &namesakes.for_rule(name)[..] {
             [] => Ok(Binding::Unbound.selector(name)),
             [only] => Ok(only.selector(name)),
@@ -139,21 +143,22 @@ fn new_rule(view: &View, namesakes: &Namesakes<'_>, typed: &Rule) -> Result<Rule
         }
     };
     let from = bind(&typed.from, false)?;
-    let at = bind(&typed.to.at, is_added_name(view, &typed.to.at))?;
+    let at = bind(&typed.to.at, true)?;
     Ok(typed.with_ends([from, at]))
 }
 
-/// A name of `weft dns add` belongs to no application.
-fn is_added_name(view: &View, destination: &Selector) -> bool {
-    !named_addresses(view, destination).is_empty()
+/// Whether a name belongs to no application: an added name, or a service that is bound to none.
+pub(crate) fn is_defined(view: &View, name: &BoundName) -> bool {
+    defined(view, name, true).is_some()
 }
 
-/// Reverses [`Rule::shown`].
-fn stored_form(shown: &Rule) -> Rule {
-    shown.with_ends(shown.ends().map(|end| match end.bare_name() {
-        Some(name) => Selector::Unbound(name.clone()),
-        None => end.clone().without_star(),
-    }))
+/// An added name is never a client.
+fn defined(view: &View, name: &BoundName, is_destination: bool) -> Option<Selector> {
+    let defined = Selector::Defined(name.clone());
+    let service = view.service(name.as_str());
+    let is_service = service.is_some_and(|service| service.spec.binding.is_none());
+    let is_added = is_destination && !named_addresses(view, &defined).is_empty();
+    (is_service || is_added).then_some(defined)
 }
 
 /// Returns the one of the `shown` rules that a user means, with or without its bindings.
@@ -238,11 +243,8 @@ fn new_rule_bindings(view: &View) -> Vec<NewBinding> {
         let Selector::Unbound(name) = end else {
             return None;
         };
-        let bare = Selector::Name(name.clone());
-        if is_destination && is_added_name(view, &bare) {
-            return Some(bare);
-        }
-        Some(namesakes.for_rule(name).first()?.selector(name))
+        defined(view, name, is_destination)
+            .or_else(|| Some(namesakes.for_rule(name).first()?.selector(name)))
     };
 
     let bound = view.rules.iter().filter_map(|stored| {

@@ -15,7 +15,7 @@ use crate::reach::{
 use crate::routing::Routing;
 use crate::rule_advice::{
     Objection, allowing, for_all_namesakes, in_common_project, objection, selector_of,
-    within_project,
+    within_project, without_projects,
 };
 use crate::shared_names::SharedName;
 use crate::view::View;
@@ -211,7 +211,7 @@ pub fn explain(view: &View, facts: &Facts, question: &Rule) -> Result<Explanatio
 /// Returns the name that clients look up: `db` for `db` and for `shop/db`.
 fn server_name(question: &Rule) -> Option<&str> {
     match question.to.at.conditions()[..] {
-        [Selector::Name(name)] => Some(name.as_str()),
+        [Selector::Name(name) | Selector::InNetwork(name, _)] => Some(name.as_str()),
         [Selector::Name(name), other] if other.project().is_some() => Some(name.as_str()),
         _ => None,
     }
@@ -315,7 +315,7 @@ fn refused(
 
     let mut rule = question.clone();
     if !view.selects(&rule.from, from) {
-        rule.from = selector_of(view, from);
+        rule.from = without_projects(&selector_of(view, from));
     }
     let server = view
         .overlay_ip(attempt.to)

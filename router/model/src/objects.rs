@@ -247,7 +247,7 @@ impl Object {
             Object::NetworkExtras(v) => {
                 [versioned(kind, &(lineage, v.stored())), v.tail()].concat()
             }
-            Object::Rule(v) => versioned(kind, &(lineage, v)),
+            Object::Rule(v) => [versioned(kind, &(lineage, v.widened())), v.tail()].concat(),
             Object::RevokedKey(v) => versioned(kind, &(lineage, v.0)),
             Object::Secret(v) => versioned(kind, &(lineage, v.expose())),
             Object::AcceptedSecret(v) => versioned(kind, v),
@@ -325,7 +325,9 @@ impl Object {
                 ))
             }
             Kind::RULE | Kind::EXTENDED_RULE => {
-                read(kind, value).map(|(l, v)| (Object::Rule(v), l))
+                let value = value.strip_prefix(&[kind.version()])?;
+                let ((lineage, rule), tail): ((_, Rule), _) = wire::decode_start(value).ok()?;
+                Some((Object::Rule(rule.with_tail(tail)), lineage))
             }
             Kind::REVOKED_KEY => {
                 read(kind, value).map(|(l, v)| (Object::RevokedKey(PublicKey(v)), l))

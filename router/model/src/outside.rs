@@ -82,7 +82,7 @@ impl Outside {
 pub fn named_addresses(view: &View, at: &Selector) -> Vec<IpAddr> {
     match at {
         Selector::Outside(net) if net.prefix_len() == net.max_prefix_len() => vec![net.addr()],
-        Selector::Name(name) => bound_addresses(view, |bound| bound == name.as_str()),
+        Selector::Name(name) | Selector::Defined(name) => bound_addresses(view, |bound| bound == name.as_str()),
         Selector::Domain(name) => match name.in_cluster() {
             Some(name) => bound_addresses(view, |bound| bound == name.as_str()),
             None => bound_addresses(view, |bound| name.matches(bound)),
@@ -104,7 +104,7 @@ fn bound_addresses(view: &View, matches: impl Fn(&str) -> bool) -> Vec<IpAddr> {
 pub fn has_rule_for_name(view: &View, client: &Endpoint, name: &Domain) -> bool {
     view.rules.iter().any(|rule| {
         let has_name = match &rule.to.at {
-            Selector::Name(own) => own.as_str() == name.as_str(),
+            Selector::Name(own) | Selector::Defined(own) => own.as_str() == name.as_str(),
             Selector::Domain(pattern) => pattern.matches(name.as_str()),
             _ => false,
         };

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use crate::NodeName;
-use crate::binding::applications;
+use crate::binding::{applications, is_defined};
 use crate::claims;
 use crate::objects::{
     Binding, BoundName, Domain, Endpoint, Guest, MAX_LABEL_PART, OpenPort, POD_NAMESPACE_LABEL,
@@ -321,7 +321,10 @@ pub fn selector_of(view: &View, container: &Endpoint) -> Selector {
     });
     let shared = shared.unwrap_or_else(|| Selector::Network(container.network.clone()));
     match (container.project(), shared.bare_name()) {
-        (None, Some(name)) if is_ambiguous(view, name) => Binding::of(container).selector(name),
+        // 0.7.0 reads this form in recorded rows.
+        (None, Some(name)) if is_ambiguous(view, name) => {
+            Binding::Network(container.network.clone()).selector(name).widened()
+        }
         (project, _) => within_project(shared, project),
     }
 }
@@ -333,10 +336,16 @@ fn is_ambiguous(view: &View, name: &BoundName) -> bool {
     first.is_some_and(|first| !all.iter().all(|other| first.includes(other)))
 }
 
+/// Turns `web,network=prod` into `web@prod`, which leaves out the projects in that network.
+pub(crate) fn without_projects(end: &Selector) -> Selector {
+    let narrow = end.narrowed().filter(|_| end.bare_name().is_none());
+    narrow.unwrap_or_else(|| end.clone())
+}
+
 /// Turns `web` into `*/web` if a command would refuse the bare name.
 pub(crate) fn for_all_namesakes(view: &View, end: &Selector) -> Selector {
     match end.bare_name() {
-        Some(name) if applications(view, name).len() > 1 => Selector::Everywhere(name.clone()),
+        Some(name) if !is_defined(view, name) && applications(view, name).len() > 1 => Selector::Everywhere(name.clone()),
         _ => end.clone(),
     }
 }

@@ -1,9 +1,9 @@
 //! Converts recorded rules between bare names and names such as `shop/web`. 0.6.0 records the
 //! project only while the name also selects containers outside of it.
 
-use crate::binding::applications;
+use crate::binding::{applications, is_defined};
 use crate::objects::{Binding, Rule, Selector, UnmatchedRow};
-use crate::rule_advice::{common_project, for_all_namesakes, within_project};
+use crate::rule_advice::{common_project, within_project, without_projects};
 use crate::shared_names::SharedName;
 use crate::view::View;
 
@@ -18,39 +18,54 @@ pub fn qualify(view: &View, row: &mut UnmatchedRow) {
     }
 }
 
-/// Returns the forms in which a stored rule can have the bare names of a row.
-pub fn bound_forms(row: &UnmatchedRow) -> Vec<Rule> {
-    let forms = |end: &Selector| {
-        let networks = row.networks.iter().cloned().map(Binding::Network);
-        let bindings = networks.chain([Binding::Unbound]);
-        let bound = bindings.filter_map(|binding| Some(binding.selector(end.bare_name()?)));
-        bound.chain([end.clone()]).collect::<Vec<_>>()
-    };
+/// Returns the forms in which a stored rule can have the names of a row.
+pub fn bound_forms(view: &View, row: &UnmatchedRow) -> Vec<Rule> {
+    combinations(&row.rule, |end| {
+        let mut forms = vec![end.clone(), without_projects(end)];
+        if let Some(name) = end.bare_name() {
+            let networks = row.networks.iter().cloned().map(Binding::Network);
+            let bindings = networks.chain([Binding::Unbound]);
+            forms.extend(bindings.map(|binding| binding.selector(name)));
+        }
 
+        let containers = view.containers_of(end);
+        let covers = |form: &Selector| containers.iter().all(|e| view.selects(form, e));
+        let names = end.conditions().into_iter().filter_map(Selector::bare_name);
+        let defined = names.map(|name| Selector::Defined(name.clone()));
+        forms.extend(defined.filter(covers));
+        forms
+    })
+}
+
+fn combinations(rule: &Rule, forms: impl Fn(&Selector) -> Vec<Selector>) -> Vec<Rule> {
     let mut rules = Vec::new();
-    for from in forms(&row.rule.from) {
-        for at in forms(&row.rule.to.at) {
-            rules.push(row.rule.with_ends([from.clone(), at]));
+    for from in forms(&rule.from) {
+        for at in forms(&rule.to.at) {
+            rules.push(rule.with_ends([from.clone(), at]));
         }
     }
     rules
 }
 
-/// Replaces each bare name that a command would refuse, because several applications have it.
-pub fn disambiguate(view: &View, row: &mut UnmatchedRow) {
-    let ends = row.rule.ends().map(|end| {
-        let Some(name) = end.bare_name() else {
-            return end.clone();
+/// Returns the rules to suggest for a row. A name stays bare only if a command would neither refuse
+/// it, nor bind it to an application outside of the row. A row does not say which of its networks
+/// has which end, so it can need several rules.
+pub fn disambiguated(view: &View, row: &UnmatchedRow) -> Vec<Rule> {
+    combinations(&row.rule, |end| {
+        let Some(name) = end.bare_name().filter(|name| !is_defined(view, name)) else {
+            return vec![without_projects(end)];
         };
-        let all = applications(view, name);
-        let is_of_row =
-            |one: &&Binding| matches!(one, Binding::Network(own) if row.networks.contains(own));
-        match all.iter().filter(is_of_row).collect::<Vec<_>>()[..] {
-            [only] if all.len() > 1 => only.selector(name),
-            _ => for_all_namesakes(view, end),
+
+        let present = applications(view, name);
+        let mut of_row: Vec<_> = row.networks.iter().cloned().map(Binding::Network).collect();
+        if present.len() <= 1 && present.iter().all(|one| of_row.contains(one)) {
+            return vec![end.clone()];
         }
-    });
-    row.rule = row.rule.with_ends(ends);
+        if of_row.iter().any(|one| present.contains(one)) {
+            of_row.retain(|one| present.contains(one));
+        }
+        of_row.iter().map(|one| one.selector(name)).collect()
+    })
 }
 
 /// Returns the rules with bare names that a rule with projects supersedes as a suggestion.
@@ -60,14 +75,7 @@ pub fn superseded_by(view: &View, rule: &Rule) -> Vec<Rule> {
         bare.cloned().into_iter().chain([end.clone()])
     };
 
-    let mut rules = Vec::new();
-    for from in forms(&rule.from) {
-        for at in forms(&rule.to.at) {
-            let mut wider = rule.clone();
-            (wider.from, wider.to.at) = (from.clone(), at);
-            rules.push(wider);
-        }
-    }
+    let mut rules = combinations(rule, |end| forms(end).collect());
     rules.retain(|wider| wider != rule);
     rules
 }

@@ -75,7 +75,8 @@ pub(crate) struct ApplyArgs {
 FROM and TO select containers by name (of a container or a service), by label (tier=web), or by \
 network (network=blue). Commas
 join conditions that must all hold. A bare name means the one project or network that has it, or
-else the first that gets it; */web means all. TO may also be:
+else the first that gets it; shop/web and web@blue name one, and */web means all.
+TO may also be:
   api.example.com    a name outside of the cluster
   *.example.com      all names below one, at any depth
   203.0.113.0/24     addresses outside of the cluster

@@ -77,9 +77,11 @@ fn is_selected(view: &View, name: &Label) -> bool {
         |s: &&Selector| matches!(s, Selector::Label(key, _) if key == POD_NAMESPACE_LABEL);
 
     let service = view.service(name.as_str());
-    let selectors = view.rules.iter().flat_map(|rule| [&rule.from, &rule.to.at]);
+    let ends = view.rules.iter().flat_map(|rule| rule.ends());
+    let selectors: Vec<_> = ends.map(Selector::widened).collect();
     service.is_some_and(|service| service.spec.selector.is_empty())
         || selectors
+            .iter()
             .map(Selector::conditions)
             .any(|all| all.iter().any(is_name) && !all.iter().any(is_namespace))
 }

@@ -17,7 +17,7 @@ use weft_model::objects::{
     PolicyChanges, PolicyMode, PolicyView, Rule, RuleRow, Selector, Suggestions, UnmatchedRow,
 };
 use weft_model::rule_advice::{is_in_cluster, notes, objection};
-use weft_model::suggestions::{bound_forms, disambiguate, qualify, superseded_by};
+use weft_model::suggestions::{bound_forms, disambiguated, qualify, superseded_by};
 use weft_model::text::clean;
 use weft_model::view::{View, node_name};
 use weft_model::{ErrorKind, NodeId};
@@ -171,15 +171,16 @@ impl Policy {
                 .rules
                 .iter()
                 .chain(by_rules.iter().filter(has_same_ends));
-            let forms = bound_forms(row);
+            let forms = bound_forms(&view, row);
             !by_rows.contains(rule)
                 && !known.any(|known| forms.iter().any(|form| includes(known, form)))
         });
-        for row in rules.values_mut() {
-            disambiguate(&view, row);
-        }
+        let rows = rules.values().flat_map(|row| {
+            let rules = disambiguated(&view, row).into_iter();
+            rules.map(|rule| UnmatchedRow { rule, ..row.clone() })
+        });
         Ok(Suggestions {
-            rules: rules.into_values().collect(),
+            rules: rows.collect(),
             silent: answers.silent,
             since: recorded.since,
         })

@@ -1,6 +1,7 @@
 use super::*;
 use crate::admissions::admissions_of;
-use crate::objects::{ALLOW_FROM_LABEL, Endpoint, ManualName, PROJECT_LABEL, ServicePort};
+use crate::suggestions::{bound_forms, disambiguated};
+use crate::objects::{Lineage, Object, UnmatchedRow, ALLOW_FROM_LABEL, Endpoint, ManualName, PROJECT_LABEL, ServicePort};
 use crate::view::{Admitted, Away};
 use crate::{AddressPlan, ClusterId, EndpointId, NodeId, Proto};
 
@@ -58,9 +59,9 @@ fn bare_name_is_bound_to_the_one_application_that_has_it() {
         ip: [192, 0, 2, 1].into(),
     });
     for (typed, shown) in [
-        ("web db:80", "shop/web db,network=prod:80"),
+        ("web db:80", "shop/web db@prod:80"),
         ("*/web job", "*/web job"),
-        ("web nas", "shop/web */nas"),
+        ("web nas", "shop/web nas"),
         ("web,tier=a example.com", "web,tier=a example.com"),
     ] {
         assert_eq!(allowed(&view, typed).unwrap().shown().to_string(), shown);
@@ -80,7 +81,7 @@ fn name_of_several_applications_is_refused_even_while_one_is_down() {
 
     let error = allowed(&view, "web db").unwrap_err().to_string();
     assert!(
-        error.contains("shop/web or web,network=prod") && error.contains("*/web"),
+        error.contains("shop/web or web@prod") && error.contains("*/web"),
         "{error}"
     );
     let error = bind_service(&view, web()).unwrap_err().to_string();
@@ -125,7 +126,7 @@ fn bare_name_removes_only_a_single_rule() {
     let removed = |view: &View| bind_rules(view, &[PolicyChange::Remove(rule("web db:80"))]);
     for stored in [
         "web db:80",
-        "shop/web db,network=prod:80",
+        "shop/web db@prod:80",
         "shop/web db,weft.unbound=true:80",
     ] {
         view.rules = vec![rule(stored), rule("web db:81"), rule("web,a=b db:80")];
@@ -157,5 +158,96 @@ fn name_in_a_label_means_the_own_project_first() {
         let clients = view.containers_of(&admissions[0].from);
         let clients: Vec<u8> = clients.iter().map(|client| client.ip.octets()[3]).collect();
         assert_eq!(clients, wanted, "{label}");
+    }
+}
+
+/// Returns the positions of the selected containers, from 1 on.
+fn selected(view: &View, selector: &Selector) -> Vec<u8> {
+    let containers = view.containers_of(selector).into_iter();
+    containers.map(|one| one.ip.octets()[3]).collect()
+}
+
+#[test]
+fn rule_of_a_network_leaves_out_a_later_project_in_it() {
+    let bound = allowed(&view(&["web.default"]), "web tier=db").unwrap();
+    let mut view = view(&["web.default", "shop/web"]);
+    assert_eq!(selected(&view, &bound.from), [1]);
+
+    view.rules = vec![bound];
+    assert_eq!(left_out(&view)[0].other.to_string(), "project shop");
+    assert_eq!(selected(&view, &rule("web,network=default db").from), [1, 2]);
+}
+
+#[test]
+fn name_of_a_service_with_a_selector_means_only_its_backends() {
+    let mut view = view(&["blue/front", "blog/web", "green/front"]);
+    let tier = ("tier".to_owned(), "front".to_owned());
+    view.endpoints[0].labels.extend([tier.clone()]);
+    let spec = ServiceSpec {
+        selector: [tier.clone()].into(),
+        ..web()
+    };
+    view.services = vec![spec.at([10, 47, 0, 2].into()).into()];
+    let bound = allowed(&view, "a=b web:443").unwrap();
+
+    view.endpoints[2].labels.extend([tier]);
+    assert_eq!(selected(&view, &bound.to.at), [1, 3]);
+
+    view.rules = vec![bound.clone()];
+    let removal = bind_rules(&view, &[PolicyChange::Remove(rule("a=b web:443"))]);
+    assert_eq!(removal, Ok(vec![PolicyChange::Remove(bound)]));
+}
+
+#[test]
+fn added_name_in_a_rule_means_no_container() {
+    let mut view = view(&["blog/nas"]);
+    let ip = [192, 0, 2, 1].into();
+    let name = "nas".parse().unwrap();
+    view.names.push(ManualName { name, ip });
+
+    let at = allowed(&view, "a=b nas").unwrap().to.at;
+    assert_eq!(named_addresses(&view, &at), [ip]);
+    assert!(view.containers_of(&at).is_empty());
+}
+
+#[test]
+fn record_of_a_narrow_rule_is_the_wider_one_and_a_last_field() {
+    let api = Selector::Defined("api".parse().unwrap());
+    let narrow = |from: &str| rule("a b:80").with_ends([from.parse().unwrap(), api.clone()]);
+    for (narrow, wide, tail) in [
+        (narrow("web@prod"), rule("web,network=prod api:80"), [1, 1]),
+        (narrow("web"), rule("web api:80"), [0, 1]),
+    ] {
+        assert_eq!((narrow.kind(), narrow.key()), (wide.kind(), wide.key()));
+        let encode = |rule: &Rule| Object::Rule(rule.clone()).encode(Lineage::default());
+        assert_eq!(encode(&narrow), [&encode(&wide)[..], &tail].concat());
+
+        for rule in [narrow, wide] {
+            let decoded = Object::decode(rule.kind(), &ME, &rule.key(), &encode(&rule));
+            assert_eq!(decoded.unwrap().0, Object::Rule(rule));
+        }
+    }
+}
+
+#[test]
+fn suggestion_gives_no_other_application_the_recorded_permission() {
+    let row = UnmatchedRow {
+        rule: rule("web a=b:80"),
+        counted_as: None,
+        networks: ["prod".parse().unwrap()].into(),
+        connections: 1,
+        last: 0,
+        unnamed: false,
+        refused: false,
+    };
+    for (containers, suggested) in [
+        (&["web.prod"][..], "web a=b:80"),
+        (&["web.test"], "web@prod a=b:80"),
+        (&["blog/web"], "web@prod a=b:80"),
+        (&["web.test", "web.prod"], "web@prod a=b:80"),
+    ] {
+        let view = view(containers);
+        assert_eq!(disambiguated(&view, &row), [rule(suggested)]);
+        assert!(bound_forms(&view, &row).contains(&allowed(&view, suggested).unwrap()));
     }
 }

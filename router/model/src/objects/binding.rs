@@ -29,6 +29,11 @@ fn project_of(container: &Endpoint) -> Option<&str> {
     container.project().filter(|name| is_valid_project(name))
 }
 
+/// Whether a container belongs to the application of a network.
+pub(crate) fn is_of_network(container: &Endpoint, network: &NetworkName) -> bool {
+    container.network == *network && project_of(container).is_none()
+}
+
 impl Binding {
     /// Returns the application of a container.
     pub fn of(container: &Endpoint) -> Self {
@@ -43,9 +48,7 @@ impl Binding {
             Self::All => true,
             Self::Unbound => false,
             Self::Project(project) => project_of(container) == Some(project),
-            Self::Network(network) => {
-                container.network == *network && project_of(container).is_none()
-            }
+            Self::Network(network) => is_of_network(container, network),
         }
     }
 
@@ -55,23 +58,23 @@ impl Binding {
 
     /// Returns the stored end of a rule for a name with this binding.
     pub fn selector(&self, name: &BoundName) -> Selector {
-        let condition = match self {
-            Self::All => return Selector::Name(name.clone()),
-            Self::Unbound => return Selector::Unbound(name.clone()),
-            Self::Project(project) => Selector::Label(PROJECT_LABEL.to_owned(), project.clone()),
-            Self::Network(network) => Selector::Network(network.clone()),
-        };
-        Selector::All([Selector::Name(name.clone()), condition].into())
+        match self {
+            Self::All => Selector::Name(name.clone()),
+            Self::Unbound => Selector::Unbound(name.clone()),
+            Self::Project(project) => {
+                let project = Selector::Label(PROJECT_LABEL.to_owned(), project.clone());
+                Selector::All([Selector::Name(name.clone()), project].into())
+            }
+            Self::Network(network) => Selector::InNetwork(name.clone(), network.clone()),
+        }
     }
 
     /// Returns the name and the binding for which [`Self::selector`] gives this end of a rule.
     pub fn in_selector(selector: &Selector) -> Option<(&BoundName, Self)> {
         match selector.conditions()[..] {
             [Selector::Unbound(name)] => Some((name, Self::Unbound)),
+            [Selector::InNetwork(name, network)] => Some((name, Self::Network(network.clone()))),
             [name] => Some((name.bare_name()?, Self::All)),
-            [name, Selector::Network(network)] => {
-                Some((name.bare_name()?, Self::Network(network.clone())))
-            }
             [name, project] => {
                 let project = project.project()?.to_owned();
                 Some((name.bare_name()?, Self::Project(project)))

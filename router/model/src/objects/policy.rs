@@ -174,7 +174,7 @@ impl Rule {
     /// Key of its record. 0.3.0 reads an underscore as a hyphen, and must compute the same key.
     pub fn key(&self) -> Vec<u8> {
         let released = self.released_form();
-        let Self { from, to } = released.as_ref().unwrap_or(self);
+        let Self { from, to } = released.unwrap_or_else(|| self.widened());
         let text = format!("{} {}", from.stored(), to.stored());
         // Two names can be longer than a key.
         sha256(text.as_bytes())[..16].to_vec()
@@ -184,6 +184,31 @@ impl Rule {
     /// applications, and with a bare name for one that is not bound yet.
     pub fn shown(&self) -> Self {
         self.with_ends([self.from.shown(), self.to.at.shown()])
+    }
+
+    /// Returns the rule in the text of its record, which 0.7.0 enforces.
+    pub(super) fn widened(&self) -> Self {
+        self.with_ends(self.ends().map(Selector::widened))
+    }
+
+    /// Returns the last field of its record: for each end, whether it is narrower than its text.
+    /// The field is absent if neither is.
+    pub(super) fn tail(&self) -> Vec<u8> {
+        let is_narrow = self.ends().map(|end| *end != end.widened());
+        match is_narrow {
+            [false, false] => Vec::new(),
+            _ => is_narrow.map(u8::from).to_vec(),
+        }
+    }
+
+    /// Returns the rule of a record with this text and this [`Self::tail`].
+    pub(super) fn with_tail(&self, tail: &[u8]) -> Self {
+        let end = |nth: usize| {
+            let wide = self.ends()[nth];
+            let narrow = wide.narrowed().filter(|_| tail.get(nth) == Some(&1));
+            narrow.unwrap_or_else(|| wide.clone())
+        };
+        self.with_ends([end(0), end(1)])
     }
 
     /// Returns its clients and its destination.
@@ -304,6 +329,7 @@ mod tests {
             ("crawler", "@internet:80", "crawler @internet:80"),
             ("web", "@host/H2:5432", "web @host/h2:5432"),
             ("@host/H2", "db:5432", "@host/h2 db:5432"),
+            ("Web@prod", "db@test:53/udp", "web@prod db@test:53/udp"),
             ("weft.host=*", "db", "@host/* db"),
             ("*/Web", "*/db:53/udp", "*/web */db:53/udp"),
             ("*/web,a=b", "db,weft.unbound=true:80", "web,a=b db:80"),
@@ -323,6 +349,7 @@ mod tests {
             ("web", "db:http", "\"http\" is no port"),
             ("web", "db:0", "\"0\" is no port"),
             ("web", "db:90-80", "\"90-80\" is no port"),
+            ("web@prod,a=b", "db", "no further condition"),
             ("tier=", "db", "a label is KEY=VALUE"),
             ("a b", "db", "may contain only letters"),
             ("", "db", "can't be empty"),

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::View;
 use crate::Label;
-use crate::objects::{
+use crate::objects::{is_of_network, 
     BoundName, Domain, Endpoint, Groups, PROJECT_LABEL, Selector, Service, is_for_all,
 };
 
@@ -126,7 +126,10 @@ impl View {
         };
 
         let mut positions = match selector {
-            Selector::Name(name) | Selector::Everywhere(name) => {
+            Selector::Name(name)
+            | Selector::Everywhere(name)
+            | Selector::InNetwork(name, _)
+            | Selector::Defined(name) => {
                 let mut positions = index.named(name.as_str()).to_vec();
                 if is_dotted(name) {
                     let all = self.endpoints.iter().zip(0..);
@@ -192,13 +195,11 @@ impl View {
     pub fn selects(&self, selector: &Selector, endpoint: &Endpoint) -> bool {
         let endpoint = self.first_of(endpoint).unwrap_or(endpoint);
         let is_selected = match selector {
-            Selector::Name(name) | Selector::Everywhere(name) => {
-                let service = self.service(name.as_str());
-                endpoint.has_name(name.as_str())
-                    || service.is_some_and(|service| service.selects(endpoint))
-                    || (is_dotted(name)
-                        && self.has_outside_name(endpoint, |own| own == name.as_str()))
+            Selector::Name(name) | Selector::Everywhere(name) => self.is_meant_by(name, endpoint),
+            Selector::InNetwork(name, network) => {
+                is_of_network(endpoint, network) && self.is_meant_by(name, endpoint)
             }
+            Selector::Defined(name) => self.is_backend_of(name, endpoint),
             Selector::Label(key, value) => endpoint.labels.get(key) == Some(value),
             Selector::Network(network) => endpoint.network == *network,
             Selector::All(all) => return all.iter().all(|one| self.selects(one, endpoint)),
@@ -217,6 +218,17 @@ impl View {
             | Selector::Unbound(_) => false,
         };
         is_selected && endpoint.is_workload()
+    }
+
+    fn is_meant_by(&self, name: &BoundName, endpoint: &Endpoint) -> bool {
+        endpoint.has_name(name.as_str())
+            || self.is_backend_of(name, endpoint)
+            || (is_dotted(name) && self.has_outside_name(endpoint, |own| own == name.as_str()))
+    }
+
+    fn is_backend_of(&self, name: &BoundName, endpoint: &Endpoint) -> bool {
+        let service = self.service(name.as_str());
+        service.is_some_and(|service| service.selects(endpoint))
     }
 
     /// Whether the name is that of an outside target, or means the endpoint's name in the cluster.

@@ -340,7 +340,7 @@ fn recorded_bare_names_are_suggested_with_their_project() {
     });
     let _shop = ["web", "db"].map(|name| serve(&host, "shop", name));
     weft("policy allow shop/web shop/db:80");
-    assert!(suggests("allow web,network=default db,network=default:80"));
+    assert!(suggests("allow web@default db@default:80"));
 
     weft("policy rm shop/web shop/db:80");
     for plain in [&web, &db] {

@@ -58,6 +58,11 @@ pub enum Selector {
     Everywhere(BoundName),
     /// A name that no container has had since the rule was added. It selects nothing.
     Unbound(BoundName),
+    /// `web@prod`: like [`Self::Name`], among the containers of a network that are in no project.
+    InNetwork(BoundName, NetworkName),
+    /// The backends of the service with this name, or the addresses of this added name. A container
+    /// that only has the name is not meant. Only a binding gives this form; it is never parsed.
+    Defined(BoundName),
 }
 
 /// Destinations and their ports, such as `db:5432`, `dns:53/udp`, `203.0.113.0/24:443`, or `db` for
@@ -101,6 +106,8 @@ pub enum RuleError {
          network=NAME"
     )]
     Wildcard(String),
+    #[error("{0:?}: NAME@NETWORK takes no further condition; write NAME,network=NETWORK instead")]
+    FurtherCondition(String),
     #[error(
         "{0:?}: a comma means that all conditions must hold, and these exclude each other; write a \
          rule for each"
@@ -118,12 +125,36 @@ impl Selector {
             | Self::Outside(_)
             | Self::FromHost(_) => Some(self.clone()),
             Self::Domain(name) => name.in_cluster().map(Self::Name),
+            Self::Defined(name) => Some(Self::Name(name.clone())),
             Self::All(_)
+            | Self::InNetwork(..)
             | Self::Internet
             | Self::Host(_)
             | Self::Unrestricted
             | Self::Everywhere(_)
             | Self::Unbound(_) => None,
+        }
+    }
+
+    /// Returns the selector in the text of a record. 0.7.0 enforces this wider form.
+    pub fn widened(&self) -> Self {
+        match self {
+            Self::InNetwork(name, network) => {
+                Self::All([Self::Name(name.clone()), Self::Network(network.clone())].into())
+            }
+            Self::Defined(name) => Self::Name(name.clone()),
+            other => other.clone(),
+        }
+    }
+
+    /// Reverses [`Self::widened`].
+    pub(crate) fn narrowed(&self) -> Option<Self> {
+        match self.conditions()[..] {
+            [name] => Some(Self::Defined(name.bare_name()?.clone())),
+            [name, Self::Network(network)] => {
+                Some(Self::InNetwork(name.bare_name()?.clone(), network.clone()))
+            }
+            _ => None,
         }
     }
 
@@ -138,7 +169,7 @@ impl Selector {
     /// Returns the end of a stored rule as a user would type it.
     pub(super) fn shown(&self) -> Self {
         match (self, self.bare_name()) {
-            (Self::Unbound(name), _) => Self::Name(name.clone()),
+            (Self::Unbound(name) | Self::Defined(name), _) => Self::Name(name.clone()),
             (_, Some(name)) => Self::Everywhere(name.clone()),
             _ => self.clone(),
         }
@@ -260,6 +291,11 @@ fn destination(text: &str) -> Result<Selector, RuleError> {
     if text.contains(',') {
         return conditions(text);
     }
+    if let Some((name, network)) = text.split_once('@')
+        && let Some(name) = bare_name(name)
+    {
+        return Ok(Selector::InNetwork(name, network.parse()?));
+    }
     if let Some(name) = text.strip_prefix(EVERYWHERE).and_then(bare_name) {
         return Ok(Selector::Everywhere(name));
     }
@@ -321,6 +357,9 @@ fn conditions(text: &str) -> Result<Selector, RuleError> {
             .without_star()
             .conditions()
         {
+            if matches!(condition, Selector::InNetwork(..)) {
+                return Err(RuleError::FurtherCondition(text.to_owned()));
+            }
             let is_host = matches!(condition, Selector::FromHost(_));
             if is_host || all.iter().any(|other| condition.excludes(other)) {
                 return Err(RuleError::Contradiction(text.to_owned()));
@@ -347,7 +386,8 @@ fn outside(text: &str) -> Option<IpNet> {
 impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Name(name) | Self::Unbound(name) => name.fmt(f),
+            Self::Name(name) | Self::Unbound(name) | Self::Defined(name) => name.fmt(f),
+            Self::InNetwork(name, network) => write!(f, "{name}@{network}"),
             Self::Everywhere(name) => write!(f, "{EVERYWHERE}{name}"),
             Self::Label(key, value) => write!(f, "{key}={value}"),
             Self::Network(network) => write!(f, "{NETWORK}={network}"),
