@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use self::namesakes::Namesakes;
+pub use self::namesakes::applications_of;
 use crate::objects::{Binding, BoundName, PolicyChange, Rule, Selector, ServiceSpec};
 use crate::outside::named_addresses;
 use crate::shell::ShellCommand;
@@ -288,7 +289,7 @@ pub fn left_out(view: &View) -> Vec<LeftOut> {
             .containers_of(&Selector::Name(name.clone()))
             .into_iter();
         let others = others.filter(|container| !bound_to.includes(container));
-        let others: BTreeSet<Binding> = others.map(Binding::of).collect();
+        let others = applications_of(others.collect());
         all.extend(others.into_iter().map(|other| LeftOut {
             name: name.clone(),
             bound_to: bound_to.clone(),
@@ -310,7 +311,7 @@ pub fn left_out(view: &View) -> Vec<LeftOut> {
         for container in view.containers_of(&Selector::Name(name.clone())) {
             let other = Binding::of(container);
             let has_rule = || ends.iter().any(|end| view.selects(end, container));
-            if other != bound_to && !has_rule() && listed.insert((name, other.clone())) {
+            if !container.is_incomplete() && !has_rule() && listed.insert((name, other.clone())) {
                 all.push(LeftOut {
                     name: name.clone(),
                     bound_to: bound_to.clone(),

@@ -401,7 +401,6 @@ async fn attach(daemon: Arc<Daemon>, mut request: AttachRequest) -> Answer<Attac
     let attached = attacher.attach(request).await?;
 
     if is_of_runtime {
-        tokio::spawn(attacher.clone().add_engine_details(attached.id));
         tokio::spawn(attacher.settle_container(attached.id));
     }
     Ok(attached)

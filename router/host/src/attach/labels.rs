@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context;
+use tokio::task::JoinHandle;
 use tracing::{debug, warn};
 use weft_core::node::{Command, Reply};
 use weft_life::{Attachment, Namespace};
@@ -12,11 +14,11 @@ use weft_model::control::PODMAN_ID_PREFIX;
 use weft_model::labels::{Labelled, Selected};
 use weft_model::objects::{
     AttachRequest, Details, Endpoint, EndpointLabels, Engine, FULL_NAMES_LABEL, Labels,
-    MAX_LABEL_BYTES, Target, default_network, label_bytes,
+    MAX_LABEL_BYTES, POD_LABEL, POD_NAMESPACE_LABEL, Target, default_network, label_bytes,
 };
 use weft_model::text::plain;
 use weft_model::view::View;
-use weft_model::{EndpointId, ErrorKind};
+use weft_model::{Backoff, EndpointId, ErrorKind, NetworkName};
 
 use super::{Attacher, engines, pods};
 use crate::core_thread::{Clock, Passes};
@@ -27,6 +29,12 @@ use crate::warning::{DaemonWarning, Reported};
 
 /// Pause between two passes, so that a burst of changes causes only one more.
 const PASS_INTERVAL: Duration = Duration::from_millis(50);
+const INSPECTION_RETRY: Backoff =
+    Backoff::new(Duration::from_millis(500), Duration::from_secs(300));
+/// After this many retries, a container belongs to the application of its network. Otherwise an
+/// engine that never answers would leave its services without backends.
+const MAX_AWAITED_RETRIES: u32 = 4;
+const NOMAD_JOB_LABEL: &str = "nomad.job";
 /// Prefix of the paths of podman's network namespaces.
 const PODMAN_NETNS: &str = "/run/netns/netns-";
 
@@ -81,16 +89,55 @@ pub(super) fn take_details(
         // The record keeps it. In the details, 0.4.0 would report it as unknown.
         details.labels.remove(FULL_NAMES_LABEL);
     }
+    note_unknown(request, &mut details);
     details.apply_to(&mut endpoint, &Selected::of(view).keys(&details.labels));
     request.labels = endpoint.labels.to_map();
     Ok(details)
 }
 
-/// Returns the engine that has more labels than the request had. podman passes none to its plugins.
-fn engine_with_labels(attachment: &Attachment) -> Option<Engine> {
-    let is_podman = attachment.origin.key()?.starts_with(PODMAN_ID_PREFIX)
-        || matches!(&attachment.target, Target::Netns(path) if path.starts_with(PODMAN_NETNS));
-    attachment.engine().or(is_podman.then_some(Engine::Podman))
+/// Returns the engine that has more labels than a runtime's request. podman passes none to its
+/// plugins.
+fn engine_with_labels(engine: Option<Engine>, key: &str, target: &Target) -> Option<Engine> {
+    let is_podman = key.starts_with(PODMAN_ID_PREFIX)
+        || matches!(target, Target::Netns(path) if path.starts_with(PODMAN_NETNS));
+    engine.or(is_podman.then_some(Engine::Podman))
+}
+
+/// Notes what a runtime's request does not say about its container.
+fn note_unknown(request: &AttachRequest, details: &mut Details) {
+    let Some(key) = &request.container_id else {
+        return;
+    };
+
+    details.is_incomplete = engine_with_labels(request.engine, key, &request.target).is_some();
+    // Nobody can be asked for the mounts. Only an orchestrator's namesakes are known as replicas.
+    let is_orchestrated = [POD_LABEL, POD_NAMESPACE_LABEL, NOMAD_JOB_LABEL]
+        .iter()
+        .any(|key| details.labels.contains_key(*key));
+    details.has_data = !details.is_incomplete && !is_orchestrated;
+}
+
+/// Returns the networks of this host's containers that have several, by the containers' ids.
+fn shared_networks<'a>(
+    view: &View,
+    containers: impl Iterator<Item = (&'a Endpoint, &'a Details)>,
+) -> BTreeMap<&'a str, Vec<NetworkName>> {
+    let mut all: BTreeMap<&str, BTreeSet<_>> = BTreeMap::new();
+    for (endpoint, details) in containers {
+        if endpoint.project().is_none() && !details.id.is_empty() {
+            let is_internal = view.internal_network(endpoint.ip).is_some();
+            let networks = all.entry(&details.id).or_default();
+            networks.insert((is_internal, &endpoint.network));
+        }
+    }
+
+    all.retain(|_, networks| networks.len() > 1);
+    let names = |networks: BTreeSet<(bool, &NetworkName)>| {
+        networks.into_iter().map(|(_, name)| name.clone()).collect()
+    };
+    all.into_iter()
+        .map(|(id, networks)| (id, names(networks)))
+        .collect()
 }
 
 impl Attacher {
@@ -112,38 +159,87 @@ impl Attacher {
     }
 
     /// Adds what a new container's engine knows of it. The engine answers once the container has
-    /// started.
-    pub async fn add_engine_details(self, id: EndpointId) {
-        let find = |a: &Attachment| engine_with_labels(a).zip(a.engine_id());
+    /// started. After a failure, the container counts as one with data until the engine answers.
+    async fn complete_details(self, id: EndpointId) {
+        for failures in 0.. {
+            let result = self.inspect(id).await;
+            let Some(stored) = self.containers.attachments().details(&id) else {
+                return;
+            };
+
+            let mut details = Details::clone(&stored);
+            match result {
+                Ok(Some(mut found)) => {
+                    found.labels.extend(details.labels);
+                    found.created = details.created;
+                    self.update_details(id, found);
+                    return;
+                }
+                Ok(None) => {
+                    details.is_incomplete = false;
+                    self.update_details(id, details);
+                    return;
+                }
+                Err(error) => {
+                    debug!(endpoint = %id, error = %format!("{error:#}"), "can't inspect");
+                    details.has_data = true;
+                    if failures == MAX_AWAITED_RETRIES {
+                        details.is_incomplete = false;
+                        let why = format!("{error:#}");
+                        details.ignored.insert("every label".to_owned(), why);
+                    }
+                    self.update_details(id, details);
+                }
+            }
+            tokio::time::sleep(INSPECTION_RETRY.delay(failures)).await;
+        }
+    }
+
+    /// Returns `None` if no engine knows the container.
+    async fn inspect(&self, id: EndpointId) -> anyhow::Result<Option<Details>> {
+        let find = |a: &Attachment| {
+            engine_with_labels(a.engine(), &a.origin.key()?, &a.target).zip(a.engine_id())
+        };
         let Some((engine, container)) = self.containers.attachments().get(&id).and_then(find)
         else {
-            return;
+            return Ok(None);
         };
 
         let output = engines::output(engine::inspect(engine, &container)).await;
-        let requested = self.containers.attachments().details(&id);
-        match (
-            output.and_then(|output| engine::inspected(&output)),
-            requested,
-        ) {
-            (Ok(inspected), Some(requested)) => {
-                let mut details = inspected.details;
-                details.labels.extend(requested.labels.clone());
-                details.created = requested.created;
-                let has_data =
-                    tokio::task::spawn_blocking(|| engine::mounts::has_data(inspected.mounts));
-                details.has_data = has_data.await.unwrap_or(true);
-                self.update_details(id, details);
+        let inspected = output
+            .and_then(|output| engine::inspected(&output))
+            .with_context(|| format!("can't inspect the container with {}", engine.program()))?;
+        let has_data = tokio::task::spawn_blocking(|| engine::mounts::has_data(inspected.mounts));
+        Ok(Some(Details {
+            has_data: has_data.await?,
+            ..inspected.details
+        }))
+    }
+
+    /// Starts to complete the details that lack their engine's answer, also after a restart.
+    fn start_inspections(&self, view: &View, running: &mut BTreeMap<EndpointId, JoinHandle<()>>) {
+        running.retain(|_, task| !task.is_finished());
+        for id in view.own_endpoints().map(|endpoint| endpoint.id) {
+            let details = self.containers.attachments().details(&id);
+            if details.is_some_and(|details| details.is_incomplete) {
+                let start = || tokio::spawn(self.clone().complete_details(id));
+                running.entry(id).or_insert_with(start);
             }
-            (Err(error), Some(_)) => {
-                warn!(
-                    endpoint = %id,
-                    %error,
-                    "can't read the container's labels from {}",
-                    engine.program()
-                )
+        }
+    }
+
+    /// Stores the networks of each container that has several.
+    fn note_networks(&self, view: &View) {
+        let own = view.own_endpoints().filter(|e| !e.is_blank());
+        let own = own.filter_map(|e| Some((e, self.containers.attachments().details(&e.id)?)));
+        let own: Vec<_> = own.collect();
+        let shared = shared_networks(view, own.iter().map(|(e, details)| (*e, &**details)));
+
+        for (endpoint, details) in &own {
+            let networks = shared.get(details.id.as_str()).cloned().unwrap_or_default();
+            if networks != details.networks {
+                self.change(|life| life.set_networks(endpoint.id, networks, Clock::wall()));
             }
-            (_, None) => {}
         }
     }
 
@@ -273,8 +369,11 @@ pub async fn watch(attacher: Attacher, reported: Reported) {
         .also_on(attacher.containers.requested_labels.changes())
         .with_pause(PASS_INTERVAL);
     let mut applied = BTreeMap::new();
+    let mut inspections = BTreeMap::new();
 
     while let Some(view) = passes.next().await {
+        attacher.start_inspections(&view, &mut inspections);
+        attacher.note_networks(&view);
         let warnings = attacher
             .reconcile_labels(&view, &mut applied, &mut passes)
             .await;
@@ -283,5 +382,44 @@ pub async fn watch(attacher: Attacher, reported: Reported) {
             warn!("{warning}");
         }
         reported.set(warnings);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn container_with_unknown_mounts_has_data_unless_an_orchestrator_runs_it() {
+        for (netns, id, label, has_data, is_incomplete) in [
+            ("/proc/7/ns/net", Some("weft/1"), "a", true, false),
+            (
+                "/proc/7/ns/net",
+                Some("weft/1"),
+                NOMAD_JOB_LABEL,
+                false,
+                false,
+            ),
+            (
+                "/proc/7/ns/net",
+                Some("weft/1"),
+                POD_NAMESPACE_LABEL,
+                false,
+                false,
+            ),
+            ("/proc/7/ns/net", None, "a", false, false),
+            ("/run/netns/netns-1", Some("weft/1"), "a", false, true),
+        ] {
+            let request = json!({"target": {"netns": netns}, "container_id": id});
+            let mut details = Details {
+                labels: [(label.to_owned(), "x".to_owned())].into(),
+                ..Details::default()
+            };
+            note_unknown(&serde_json::from_value(request).unwrap(), &mut details);
+            let found = (details.has_data, details.is_incomplete);
+            assert_eq!(found, (has_data, is_incomplete), "{netns} {id:?} {label}");
+        }
     }
 }

@@ -122,8 +122,32 @@ impl Life {
         self.edit_row(id, |row| row.own_name_servers = true);
     }
 
-    /// Stores an attached container's details, with a new revision if they have changed.
+    /// Stores an attached container's details, with a new revision if they have changed. Its
+    /// networks stay.
     pub fn update_details(
+        &mut self,
+        id: EndpointId,
+        mut details: Details,
+        now: WallMicros,
+    ) -> Arc<Details> {
+        if let Some(stored) = self.attachments.details(&id) {
+            details.networks.clone_from(&stored.networks);
+        }
+        self.store_details(id, details, now)
+    }
+
+    /// Sets [`Details::networks`].
+    pub fn set_networks(&mut self, id: EndpointId, networks: Vec<weft_model::NetworkName>, now: WallMicros) {
+        if let Some(stored) = self.attachments.details(&id) {
+            let details = Details {
+                networks,
+                ..Details::clone(&stored)
+            };
+            self.store_details(id, details, now);
+        }
+    }
+
+    fn store_details(
         &mut self,
         id: EndpointId,
         mut details: Details,

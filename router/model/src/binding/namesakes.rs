@@ -37,20 +37,32 @@ impl<'a> Namesakes<'a> {
         self.by_age(name.as_str(), running)
     }
 
-    /// Returns each application once. The order is the same on all hosts.
-    fn by_age(&self, name: &str, mut running: Vec<&Endpoint>) -> Vec<Binding> {
-        running.sort_by_key(|container| (seniority(container), container.id));
+    /// Returns the applications of the running containers, and then those of the absent ones.
+    fn by_age(&self, name: &str, running: Vec<&Endpoint>) -> Vec<Binding> {
+        let mut all = applications_of(running);
         let absent = self.absent.get_or_init(|| absent(self.view)).get(name);
-
-        let mut all = Vec::new();
-        let running = running.into_iter().map(Binding::of);
-        for application in running.chain(absent.into_iter().flatten().cloned()) {
-            if !all.contains(&application) {
-                all.push(application);
+        for application in absent.into_iter().flatten() {
+            if !all.contains(application) {
+                all.push(application.clone());
             }
         }
         all
     }
+}
+
+/// Returns each known application of these containers once, the oldest first. The order is the same
+/// on all hosts.
+pub fn applications_of(mut containers: Vec<&Endpoint>) -> Vec<Binding> {
+    containers.retain(|container| !container.is_incomplete());
+    containers.sort_by_key(|container| (seniority(container), container.id));
+
+    let mut all: Vec<Binding> = Vec::new();
+    for container in containers {
+        if !all.iter().any(|known| known.includes(container)) {
+            all.push(Binding::of(container));
+        }
+    }
+    all
 }
 
 fn absent(view: &View) -> BTreeMap<String, BTreeSet<Binding>> {
@@ -67,7 +79,7 @@ fn absent(view: &View) -> BTreeMap<String, BTreeSet<Binding>> {
         }
     }
 
-    for away in view.away.iter().filter(|away| !away.is_removed) {
+    for away in view.away.iter().filter(|away| !away.is_removed && !away.endpoint.is_incomplete()) {
         for name in &away.endpoint.names {
             all.entry(name.to_string())
                 .or_default()

@@ -251,3 +251,26 @@ fn suggestion_gives_no_other_application_the_recorded_permission() {
         assert!(bound_forms(&view, &row).contains(&allowed(&view, suggested).unwrap()));
     }
 }
+
+#[test]
+fn container_in_two_networks_is_one_application() {
+    let mut view = view(&["web.back", "web.front"]);
+    let networks = ["front", "back"].map(|name| name.parse().unwrap());
+    for endpoint in &mut view.endpoints {
+        endpoint.set_joined(&networks);
+    }
+
+    let from = allowed(&view, "web a=b").unwrap().from;
+    assert_eq!(from.to_string(), "web@front");
+    assert_eq!(selected(&view, &from), [1, 2]);
+    let service = bind_service(&view, web()).unwrap();
+    assert_eq!(view.selected(&service.at([10, 47, 0, 2].into())).len(), 2);
+}
+
+#[test]
+fn name_is_not_bound_before_the_engine_has_reported_the_project() {
+    let mut view = view(&["web.default"]);
+    view.endpoints[0].set_incomplete(true);
+    let service = bind_service(&view, web()).unwrap();
+    assert_eq!(service.binding, Some(Binding::Unbound));
+}

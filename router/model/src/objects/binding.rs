@@ -31,15 +31,16 @@ fn project_of(container: &Endpoint) -> Option<&str> {
 
 /// Whether a container belongs to the application of a network.
 pub(crate) fn is_of_network(container: &Endpoint, network: &NetworkName) -> bool {
-    container.network == *network && project_of(container).is_none()
+    container.networks().contains(network) && project_of(container).is_none()
 }
 
 impl Binding {
-    /// Returns the application of a container.
+    /// Returns the application of a container. One in several networks also belongs to those of its
+    /// other networks.
     pub fn of(container: &Endpoint) -> Self {
         match project_of(container) {
             Some(project) => Self::Project(project.to_owned()),
-            None => Self::Network(container.network.clone()),
+            None => Self::Network(container.networks()[0].clone()),
         }
     }
 

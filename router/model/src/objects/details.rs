@@ -13,6 +13,7 @@ use super::{
     Object, POD_NAMESPACE_LABEL, POD_UID_LABEL, PROJECT_LABEL, REPLICATED_LABEL, REPORT_LABELS,
     SCHEDULER_LABEL, SLOW_START_LABEL, WEIGHT_LABEL,
 };
+use crate::NetworkName;
 
 pub type Labels = BTreeMap<String, String>;
 
@@ -54,6 +55,12 @@ pub struct Details {
     /// It stores data on its host. Never set in a Compose project, whose homes record that.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_data: bool,
+    /// Its engine has not yet reported its labels and mounts, so its application is unknown.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_incomplete: bool,
+    /// Its networks, internal ones last, if it has several and is in no Compose project.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub networks: Vec<NetworkName>,
     /// Running containers that share this one's network namespace.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sidecars: Vec<Sidecar>,
@@ -128,8 +135,8 @@ impl Details {
     }
 
     /// Sets the labels of the container's record. The interpreted ones stay. While there is room,
-    /// it adds [`common_labels`], and then those with the `selected` keys. Any other label may be a
-    /// secret, and stays on this host.
+    /// it adds the project, [`common_labels`], and then those with the `selected` keys. Any other
+    /// label may be a secret, and stays on this host.
     pub fn apply_to(&self, endpoint: &mut Endpoint, selected: &BTreeSet<String>) {
         let mut labels = endpoint.labels.to_map();
         let reports = REPORT_LABELS.map(|key| labels.remove_entry(key));
@@ -142,6 +149,8 @@ impl Details {
         endpoint.labels = labels.into();
         endpoint.set_details_revision(self.revision);
         endpoint.set_has_data(self.has_data);
+        endpoint.set_incomplete(self.is_incomplete);
+        endpoint.set_joined(&self.networks);
 
         let report_sizes = reports
             .iter()
@@ -153,7 +162,8 @@ impl Details {
             size: endpoint.record_size(),
         };
 
-        let common = common_labels().filter_map(|key| self.labels.get_key_value(key));
+        let common = [PROJECT_LABEL].into_iter().chain(common_labels());
+        let common = common.filter_map(|key| self.labels.get_key_value(key));
         let mut selected: Vec<_> = self
             .user_labels()
             .filter(|(key, _)| selected.contains(*key))
@@ -263,6 +273,12 @@ mod tests {
         let labels = record(crowded(), &["weft.publish", "a7"]).labels;
         let expected = ["a7", ALLOW_FROM_LABEL, CHECK_LABEL, DETAILS_LABEL];
         assert_eq!(Vec::from_iter(labels.keys()), expected);
+    }
+
+    #[test]
+    fn a_record_gets_its_project_although_nothing_selects_it() {
+        let labels = [(PROJECT_LABEL.to_owned(), "shop".to_owned())].into();
+        assert_eq!(record(labels, &[]).project(), Some("shop"));
     }
 
     #[test]

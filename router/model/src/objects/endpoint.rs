@@ -309,6 +309,20 @@ impl Endpoint {
         self.labels.fields().has_data
     }
 
+    /// All networks of its container, in the order of [`Details::networks`](super::Details::networks).
+    pub fn networks(&self) -> &[NetworkName] {
+        let joined = &self.labels.fields().joined;
+        match joined.contains(&self.network) {
+            true => joined,
+            false => std::slice::from_ref(&self.network),
+        }
+    }
+
+    /// See [`Details::is_incomplete`](super::Details::is_incomplete).
+    pub fn is_incomplete(&self) -> bool {
+        self.labels.fields().is_incomplete
+    }
+
     /// Whether its label says that its namesakes have the same data.
     pub fn is_replicated(&self) -> bool {
         self.labels.fields().is_replicated

@@ -33,13 +33,17 @@ use crate::objects::{
     read_declared_ports, write_container_ports, write_host_ports,
 };
 use crate::underlay::{HostName, NAMES_LABEL};
-use crate::{EndpointId, Label, PodId};
+use crate::{EndpointId, Label, NetworkName, PodId};
 
 const DOCKER_API_LABEL: &str = "weft.docker-api";
 const NETWORK_POLICY_LABEL: &str = "weft.network-policy";
 /// `ID@ADDRESS` of the endpoint that has the names of the same container.
 const SECOND_OF_LABEL: &str = "weft.second-of";
 const DATA_LABEL: &str = "weft.data";
+/// See [`Details::networks`](crate::objects::Details::networks).
+const JOINED_LABEL: &str = "weft.joined";
+/// See [`Details::is_incomplete`](crate::objects::Details::is_incomplete).
+const INCOMPLETE_LABEL: &str = "weft.incomplete";
 const OUTSIDE_LABEL: &str = "weft.outside";
 const LAN_LABEL: &str = "weft.lan";
 /// Subnets of a LAN inside the cluster's range. Version 0.4.0 must not read them: it would give
@@ -90,6 +94,8 @@ pub(super) struct Fields {
     pub(super) pod_id: Option<PodId>,
     pub(super) project: Option<String>,
     pub(super) has_data: bool,
+    pub(super) joined: Vec<NetworkName>,
+    pub(super) is_incomplete: bool,
     pub(super) is_replicated: bool,
     pub(super) full_names: Vec<String>,
     pub(super) details_revision: Option<u64>,
@@ -136,6 +142,8 @@ impl Fields {
             pod_id: decode_pod_id(labels),
             project: labels.get(PROJECT_LABEL).cloned(),
             has_data: labels.contains_key(DATA_LABEL),
+            joined: parse_list(labels, JOINED_LABEL),
+            is_incomplete: labels.contains_key(INCOMPLETE_LABEL),
             is_replicated: parse(labels, REPLICATED_LABEL).unwrap_or_default(),
             full_names: parse_list(labels, FULL_NAMES_LABEL),
             details_revision: text(labels, DETAILS_LABEL)
@@ -342,6 +350,15 @@ impl Endpoint {
     pub fn set_has_data(&mut self, has_data: bool) {
         self.labels
             .set(DATA_LABEL, has_data.then(|| "true".to_owned()));
+    }
+
+    pub(crate) fn set_joined(&mut self, networks: &[NetworkName]) {
+        self.labels.set(JOINED_LABEL, non_empty(join(networks)));
+    }
+
+    pub(crate) fn set_incomplete(&mut self, is_incomplete: bool) {
+        self.labels
+            .set(INCOMPLETE_LABEL, is_incomplete.then(|| "true".to_owned()));
     }
 
     pub(super) fn clear_declared_service(&mut self) {
