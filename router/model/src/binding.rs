@@ -281,7 +281,7 @@ pub struct LeftOut {
 pub fn left_out(view: &View) -> Vec<LeftOut> {
     let mut all = Vec::new();
     for spec in view.services.iter().map(|service| &service.spec) {
-        let Some(bound_to) = spec.binding.as_ref().filter(|one| one.is_application()) else {
+        let Some(bound_to) = spec.binding_in_force().filter(|one| one.is_application()) else {
             continue;
         };
         let name = BoundName::from(spec.name.clone());

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::admissions::declared_clients;
 use crate::objects::{
-    ALLOW_FROM_LABEL, CHECK_LABEL, Check, CheckError, Details, Endpoint, FULL_NAMES_LABEL,
+    ALLOW_FROM_LABEL, Binding, CHECK_LABEL, Check, CheckError, Details, Endpoint, FULL_NAMES_LABEL,
     LOCAL_PORTS_LABEL, Labels, MAX_WEIGHT, POD_LABEL, PORTS_LABEL, PUBLISH_LABEL, PortError,
-    QualifiedName, REPLICATED_LABEL, Rule, RuleError, SCHEDULER_LABEL, SERVICE_LABEL,
+    QualifiedName, REPLICATED_LABEL, Rule, RuleError, SCHEDULER_LABEL, SCOPE_ALL, SCOPE_LABEL, SERVICE_LABEL,
     SHARE_MOUNTS_LABEL, SLOW_START_LABEL, Scheduling, SchedulingError, Selector, WEFT_PREFIX,
     WEIGHT_LABEL, common_labels, is_declared, is_interpreted, parse_slow_start, read_allow_from,
     read_declared_ports,
@@ -68,6 +68,13 @@ enum NoEffect {
     ServiceWithoutPort,
     #[error("its value must be true or false")]
     NoBoolean,
+    #[error("its only value is {SCOPE_ALL}")]
+    Scope,
+    #[error(
+        "the service {0} is bound to {1}; choose another name, or give the containers of that \
+         application the label {SCOPE_LABEL}={SCOPE_ALL}"
+    )]
+    OtherApplication(ServiceName, Binding),
     #[error("weft has no such label")]
     Unknown,
 }
@@ -248,6 +255,7 @@ impl Labelled<'_> {
                 value.parse::<Check>()?;
                 require(uses_ports || !is_in_record, NoEffect::CheckWithoutPort)
             }
+            SCOPE_LABEL => require(value == SCOPE_ALL, NoEffect::Scope),
             REPLICATED_LABEL => require(value.parse::<bool>().is_ok(), NoEffect::NoBoolean),
             // Bandwidth limits have a warning of their own.
             _ if is_common(key) => Ok(()),
@@ -308,7 +316,13 @@ impl Labelled<'_> {
     fn check_service(&self, value: &str) -> Result<(), NoEffect> {
         let name = Label::parse(self.endpoint.declared_service().unwrap_or(value))?;
         if let Some(service) = self.view.service(name.as_str()) {
-            return require(is_declared(&service.spec), NoEffect::ManualService(name));
+            require(is_declared(&service.spec), NoEffect::ManualService(name.clone()))?;
+            return match &service.spec.binding {
+                Some(binding) if !binding.includes(self.endpoint) => {
+                    Err(NoEffect::OtherApplication(name, binding.clone()))
+                }
+                _ => Ok(()),
+            };
         }
 
         let ports = self.endpoint.declaration().ports.clone()?;

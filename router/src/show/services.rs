@@ -201,6 +201,8 @@ pub(crate) fn service(row: &ServiceRow) -> String {
             Binding::All => format!("endpoints named {name}, in {binding} (*/{name})"),
             _ => format!("endpoints named {name}, in {binding}"),
         }
+    } else if let Some(binding) = &row.spec.binding {
+        format!("endpoints with {}, in {binding}", list(&row.spec.selector_words()))
     } else if QualifiedName::in_labels(&row.spec.selector).is_some() {
         format!(
             "containers of the Compose service {}",

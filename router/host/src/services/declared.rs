@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use tracing::info;
+use weft_model::binding::applications_of;
 use weft_model::objects::{
-    Endpoint, HealthCheck, Liveness, ServicePort, ServiceSpec, declared_check, declared_selector,
+    Binding, Endpoint, HealthCheck, Liveness, ServicePort, ServiceSpec, declared_check, declared_selector,
     declared_services, is_declared,
 };
 use weft_model::view::View;
@@ -63,11 +64,10 @@ impl Services {
 
 /// Services that users created are never changed.
 fn steps(view: &View) -> Vec<Step> {
-    let wanted = declared_services(&view.endpoints);
-    let mut steps: Vec<Step> = wanted
-        .iter()
-        .filter(|(name, _)| deciding_host(view, name) == Some(view.me))
-        .filter_map(|(name, ports)| step_for(view, name, ports))
+    let mut steps: Vec<Step> = declared_services(&view.endpoints)
+        .keys()
+        .filter(|name| deciding_host(view, name) == Some(view.me))
+        .filter_map(|name| step_for(view, name))
         .collect();
 
     // Containers of hosts that are down may return.
@@ -76,7 +76,8 @@ fn steps(view: &View) -> Vec<Step> {
     let first = members.filter(|id| view.may_publish(id)).min();
     if all_alive && first == Some(view.me) {
         for spec in view.services.iter().map(|service| &service.spec) {
-            if is_declared(spec) && !view.endpoints.iter().any(|e| declares(e, &spec.name)) {
+            let is_backend = |e| declares(e, &spec.name) && spec.is_open_to(e);
+            if is_declared(spec) && !view.endpoints.iter().any(is_backend) {
                 steps.push(Step::Remove(spec.name.clone()));
             }
         }
@@ -84,20 +85,43 @@ fn steps(view: &View) -> Vec<Step> {
     steps
 }
 
-fn step_for(view: &View, name: &ServiceName, ports: &[ServicePort]) -> Option<Step> {
+/// A new service is bound to the oldest application that declares it. Only that application's
+/// containers decide about its ports, its check and its scope.
+fn step_for(view: &View, name: &ServiceName) -> Option<Step> {
+    let old = view.service(name.as_str()).map(|service| &service.spec);
+    let declaring = view.endpoints.iter().filter(|e| declares(e, name));
+    let mut containers: Vec<_> = declaring.collect();
+    let mut binding = match old {
+        Some(spec) => spec.binding.clone(),
+        None => {
+            let with_ports = containers.iter().copied();
+            let with_ports = with_ports.filter(|e| !declared_services([*e]).is_empty());
+            Some(applications_of(with_ports.collect()).into_iter().next()?)
+        }
+    };
+    containers.retain(|e| binding.as_ref().is_none_or(|binding| binding.includes(e)));
+    if binding.is_some() && containers.iter().any(|e| e.shares_service()) {
+        binding = Some(Binding::All);
+    }
+
     let selector = declared_selector(name);
-    let health = declared_check(&view.endpoints, name).map(HealthCheck::new);
-    match view.service(name.as_str()).map(|service| &service.spec) {
+    let ports = declared_services(containers.iter().copied()).remove(name)?;
+    let health = declared_check(containers, name).map(HealthCheck::new);
+    match old {
         None => Some(Step::Create(ServiceSpec {
             selector,
+            binding,
             health,
-            ..ServiceSpec::new(name.clone(), ports.to_vec())
+            ..ServiceSpec::new(name.clone(), ports)
         })),
         Some(spec) if spec.selector != selector => None,
         Some(spec) => {
-            let mut next = spec.clone();
-            if !same_ports(&spec.ports, ports) {
-                next.ports = ports.to_vec();
+            let mut next = ServiceSpec {
+                binding,
+                ..spec.clone()
+            };
+            if !same_ports(&spec.ports, &ports) {
+                next.ports = ports;
             }
 
             // Users may have changed the check's intervals, or added a check that no container
@@ -144,7 +168,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::sync::Arc;
 
-    use weft_model::objects::{Member, PORTS_LABEL, SERVICE_LABEL};
+    use weft_model::objects::{Member, PORTS_LABEL, PROJECT_LABEL, SCOPE_LABEL, SERVICE_LABEL};
     use weft_model::view::Admitted;
     use weft_model::{AddressPlan, ClusterId, EndpointId, Generation, Label, PeerNumber, Proto};
 
@@ -199,6 +223,42 @@ mod tests {
             &steps(&view(TWO, vec![web(TWO)]))[..],
             [Step::Create(_)]
         ));
+    }
+
+    #[test]
+    fn service_belongs_to_the_application_that_declared_it() {
+        let of = |node, labels: [(&str, &str); 2]| {
+            let mut container = web(node);
+            container.labels.extend(labels.map(|(k, v)| (k.to_owned(), v.to_owned())));
+            container
+        };
+        let shop = of(ONE, [(PROJECT_LABEL, "shop"), (PORTS_LABEL, "8080:80")]);
+        let mut view = view(ONE, vec![shop]);
+        let [Step::Create(spec)] = &steps(&view)[..] else {
+            panic!("{:?}", steps(&view))
+        };
+        let store = |view: &mut View, spec: &ServiceSpec| {
+            view.services = vec![spec.clone().over(None).at([10, 47, 0, 2].into()).into()];
+        };
+        store(&mut view, spec);
+
+        // A later application gets no clients, adds no port, and can't open the service.
+        view.endpoints.push(of(TWO, [(PROJECT_LABEL, "blog"), (SCOPE_LABEL, "all")]));
+        assert_eq!(view.selected(&view.services[0]), [&view.endpoints[0]]);
+        assert_eq!(steps(&view), []);
+
+        let mut without_shop = view.clone();
+        without_shop.endpoints.remove(0);
+        assert_eq!(steps(&without_shop), [Step::Remove(spec.name.clone())]);
+
+        let scope = (SCOPE_LABEL.to_owned(), "all".to_owned());
+        view.endpoints[0].labels.extend([scope]);
+        let [Step::Update(opened)] = &steps(&view)[..] else {
+            panic!("{:?}", steps(&view))
+        };
+        store(&mut view, opened);
+        assert_eq!(view.selected(&view.services[0]).len(), 2);
+        assert_eq!(steps(&view), []);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     ALLOW_FROM_LABEL, CHECK_LABEL, Condition, Endpoint, LIMIT_LABELS, Lineage, MAX_LABEL_PART,
     Object, POD_NAMESPACE_LABEL, POD_UID_LABEL, PROJECT_LABEL, REPLICATED_LABEL, REPORT_LABELS,
-    SCHEDULER_LABEL, SLOW_START_LABEL, WEIGHT_LABEL,
+    SCHEDULER_LABEL, SCOPE_LABEL, SLOW_START_LABEL, WEIGHT_LABEL,
 };
 use crate::NetworkName;
 
@@ -89,7 +89,7 @@ pub fn common_labels() -> impl Iterator<Item = &'static str> {
     LIMIT_LABELS
         .into_iter()
         .chain([CHECK_LABEL, WEIGHT_LABEL, ALLOW_FROM_LABEL])
-        .chain([SCHEDULER_LABEL, SLOW_START_LABEL, REPLICATED_LABEL])
+        .chain([SCHEDULER_LABEL, SLOW_START_LABEL, REPLICATED_LABEL, SCOPE_LABEL])
 }
 
 pub fn label_bytes(labels: &Labels) -> usize {

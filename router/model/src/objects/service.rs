@@ -32,9 +32,9 @@ pub use container_ports::{
     write_container_ports,
 };
 pub(crate) use container_ports::{seniority, service_of_container, services_of_containers};
-pub(crate) use declared::unrecorded_services;
+pub(crate) use declared::{SCOPE_ALL, unrecorded_services};
 pub use declared::{
-    CHECK_LABEL, PORTS_LABEL, SERVICE_LABEL, declared_check, declared_selector, declared_services,
+    CHECK_LABEL, PORTS_LABEL, SCOPE_LABEL, SERVICE_LABEL, declared_check, declared_selector, declared_services,
     is_declared, read_declared_ports,
 };
 pub use port_pool::PortPool;
@@ -67,8 +67,9 @@ pub struct ServiceSpec {
     /// Labels that backends must have. If empty, backends are selected by the service's name.
     #[serde(default)]
     pub selector: BTreeMap<String, String>,
-    /// The application whose containers it selects by name. A stored service without one selects
-    /// all. A new service without one gets bound, and an update without one leaves it unchanged.
+    /// The application whose containers it selects by name or by their declaration. A stored
+    /// service without one selects all.
+    /// A new service without one gets bound, and an update without one leaves it unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub binding: Option<Binding>,
     #[serde(default)]
@@ -120,6 +121,17 @@ impl ServiceSpec {
     pub fn binding_in_force(&self) -> Option<&Binding> {
         let binding = self.binding.as_ref().unwrap_or(&Binding::All);
         self.selector.is_empty().then_some(binding)
+    }
+
+    /// Whether a binding applies: it selects its backends by their name or their declaration.
+    fn takes_binding(&self) -> bool {
+        self.selector.is_empty() || is_declared(self)
+    }
+
+    /// Whether its binding admits the container's application.
+    pub fn is_open_to(&self, container: &Endpoint) -> bool {
+        let binding = self.binding.as_ref();
+        binding.is_none_or(|binding| binding.includes(container))
     }
 
     /// Returns its selector as the values of `--select`.
@@ -287,8 +299,11 @@ impl Service {
         }
 
         let ServiceSpec { name, selector, .. } = &self.spec;
-        if let Some(binding) = self.spec.binding_in_force() {
-            return endpoint.names.contains(name) && binding.includes(endpoint);
+        if !self.spec.is_open_to(endpoint) {
+            return false;
+        }
+        if selector.is_empty() {
+            return endpoint.names.contains(name);
         }
         if let Some(vip) = self.spec.project_vip() {
             return vip.selects(endpoint);

@@ -1,6 +1,7 @@
 //! Services that are declared by labels of containers: `weft.service` names the service,
-//! `weft.ports` lists its ports and `weft.check` is its health check. All containers with the
-//! label, on any host, are its backends. The service exists as long as one of them does.
+//! `weft.ports` lists its ports and `weft.check` is its health check. The containers of one
+//! application with the label, on any host, are its backends. The service exists as long as one of
+//! them does.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -17,6 +18,10 @@ pub const SERVICE_LABEL: &str = "weft.service";
 /// Label with its ports: `80`, `53/udp`, `8000-8010`, or `8080:80` to publish port 80 as 8080 on
 /// the hosts.
 pub const PORTS_LABEL: &str = "weft.ports";
+
+/// Label whose value `all` opens the service to the containers of all applications.
+pub const SCOPE_LABEL: &str = "weft.service-scope";
+pub(crate) const SCOPE_ALL: &str = "all";
 
 /// Label with its [`Check`].
 pub const CHECK_LABEL: &str = "weft.check";
@@ -85,15 +90,20 @@ pub(crate) fn unrecorded_services<'a>(
 }
 
 /// Health check that containers declare for a service: the first valid one.
-pub fn declared_check(endpoints: &[Endpoint], service: &ServiceName) -> Option<Check> {
+pub fn declared_check<'a>(endpoints: impl IntoIterator<Item = &'a Endpoint>, service: &ServiceName) -> Option<Check> {
     endpoints
-        .iter()
+        .into_iter()
         .filter(|endpoint| endpoint.declared_service() == Some(service.as_str()))
         .filter_map(|endpoint| endpoint.declaration().check.clone())
         .find(|check| *check != Check::None)
 }
 
 impl Endpoint {
+    /// Whether it opens the service that it declares to all applications.
+    pub fn shares_service(&self) -> bool {
+        self.labels.get(SCOPE_LABEL).is_some_and(|scope| scope == SCOPE_ALL)
+    }
+
     /// Returns a stand-in for a service with the check of a container that declares no service. The
     /// check uses the first port of `weft.ports`, or else the first published one.
     pub fn own_check(&self) -> Option<Service> {

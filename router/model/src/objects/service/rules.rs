@@ -198,6 +198,7 @@ impl ServiceSpec {
     /// they are, and empty ones are removed.
     pub fn over(self, old: Option<&ServiceSpec>) -> Self {
         let when_unready = Some(self.when_unready_over(old));
+        let takes_binding = self.takes_binding();
         let binding = self.binding.or_else(|| old?.binding.clone());
         let description = self.description.or_else(|| old?.description.clone());
         let health = self.health.or_else(|| old?.health.clone());
@@ -218,7 +219,7 @@ impl ServiceSpec {
             ports.into_iter().partition(|port| port.count == 1);
         Self {
             ports: [single, ranges].concat(),
-            binding: binding.filter(|binding| self.selector.is_empty() && *binding != Binding::All),
+            binding: binding.filter(|binding| takes_binding && *binding != Binding::All),
             description: description.filter(|text| !text.is_empty()),
             health: health.filter(|health| health.check != Check::None),
             choice: choice.filter(|choice| *choice != Choice::default()),

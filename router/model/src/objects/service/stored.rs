@@ -239,7 +239,7 @@ impl ServiceExtras {
         spec.ports.extend(self.ports.iter().map(read_range));
         spec.health = self.health.as_ref().map(read_check);
         spec.scheduling = Some(self.scheduling.read()).filter(|settings| !settings.is_empty());
-        spec.binding = read_binding(&self.binding).filter(|_| spec.selector.is_empty());
+        spec.binding = read_binding(&self.binding).filter(|_| spec.takes_binding());
         spec.proxy_protocol = self.proxy.then_some(true);
         let refuse = self.refuses_unready.then_some(WhenUnready::Refuse);
         spec.when_unready = refuse.or(self.uses_silent.then_some(WhenUnready::UseSilent));
