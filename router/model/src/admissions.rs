@@ -158,9 +158,19 @@ pub fn declared_clients(to: &Endpoint) -> &[(Selector, Option<Span>)] {
 }
 
 /// Returns the meaning of a client in a container's label. A bare name means the container's own
-/// project, if that has the name.
+/// application, if that has the name.
 pub fn meant_client(view: &View, to: &Endpoint, client: &Selector) -> Selector {
-    within_project(client.clone(), own_project(view, to, client))
+    let (None, Some(name)) = (to.project(), client.bare_name()) else {
+        return within_project(client.clone(), own_project(view, to, client));
+    };
+
+    let networks = [&to.network].into_iter().chain(to.networks());
+    let mut own = networks.map(|network| Selector::InNetwork(name.clone(), network.clone()));
+    let has_name = |own: &Selector| {
+        let mut down = view.away.iter().filter(|away| !away.is_removed);
+        !view.containers_of(own).is_empty() || down.any(|away| view.selects(own, &away.endpoint))
+    };
+    own.find(has_name).unwrap_or_else(|| client.clone())
 }
 
 fn declared(view: &View, to: &Endpoint) -> impl Iterator<Item = Admission> {

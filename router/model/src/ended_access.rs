@@ -6,8 +6,9 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::admissions::admissions_of;
-use crate::objects::{Endpoint, REPLICATED_LABEL, Selector};
+use crate::admissions::{admissions_of, declared_clients, meant_client};
+use crate::objects::{ALLOW_FROM_LABEL, Binding, BoundName, Endpoint, PolicyMode, REPLICATED_LABEL, Rule, Selector, Servers, Span};
+use crate::rule_advice::selector_of;
 use crate::shell::ShellCommand;
 use crate::view::View;
 use crate::{Label, NetworkName, command};
@@ -27,6 +28,8 @@ pub enum EndedAccess {
     },
     /// Programs of other hosts no longer reach its containers.
     InternalNetwork { network: NetworkName },
+    /// A bare name in a container's label no longer admits the clients of this rule.
+    DeclaredClient { container: Label, rule: Rule },
 }
 
 /// Returns the paths to these containers that end. The cluster has `hosts` members.
@@ -41,6 +44,7 @@ pub fn ended_access<'a>(
             let others = view.known_endpoints();
             all.extend(others.filter_map(|other| shared_port(container, other)));
         }
+        all.extend(declared_namesakes(view, container));
         if hosts > 1 && is_closed_to_hosts(view, container) {
             let network = container.network.clone();
             all.insert(EndedAccess::InternalNetwork { network });
@@ -69,6 +73,62 @@ fn shared_port(container: &Endpoint, other: &Endpoint) -> Option<EndedAccess> {
     })
 }
 
+/// Returns the clients that only a bare name in the label has admitted, and that are outside of the
+/// application which it means now.
+fn declared_namesakes(view: &View, to: &Endpoint) -> Vec<EndedAccess> {
+    let mut ended = Vec::new();
+    for (client, ports) in declared_clients(to) {
+        let Some(name) = client.bare_name() else {
+            continue;
+        };
+
+        let namesakes = view.containers_of(client).into_iter();
+        for from in namesakes.filter(|from| !is_admitted(view, from, to, *ports)) {
+            let server = match selector_of(view, to) {
+                Selector::Name(own) => stored_end(&own, to),
+                other => other,
+            };
+            ended.push(EndedAccess::DeclaredClient {
+                container: to.called(),
+                rule: Rule {
+                    from: stored_end(name, from),
+                    to: Servers { at: server, ports: *ports },
+                },
+            });
+        }
+    }
+    ended
+}
+
+/// Selects a name in a container's application, in a form that 0.7.0 accepts.
+fn stored_end(name: &BoundName, container: &Endpoint) -> Selector {
+    let application = match Binding::of(container) {
+        Binding::Network(_) => Binding::Network(container.network.clone()),
+        project => project,
+    };
+    application.selector(name).widened()
+}
+
+/// Whether a client reaches these ports within its network, by a rule, or by the container's label.
+fn is_admitted(view: &View, from: &Endpoint, to: &Endpoint, ports: Option<Span>) -> bool {
+    let network = view.network(to.network.as_str());
+    let is_enforced = network.is_some_and(|network| network.policy == PolicyMode::Enforce);
+    if from.id == to.id || (from.network == to.network && !is_enforced) {
+        return true;
+    }
+
+    let rules = view.rules.iter().filter(|rule| view.selects(&rule.to.at, to));
+    let rules = rules.map(|rule| (rule.from.clone(), rule.to.ports));
+    let declared = declared_clients(to).iter();
+    let declared = declared.map(|(client, ports)| (meant_client(view, to, client), *ports));
+    let covers = |all: Span| {
+        ports.is_some_and(|one| all.has(one.proto, one.first) && all.has(one.proto, one.last))
+    };
+    rules
+        .chain(declared)
+        .any(|(client, allowed)| allowed.is_none_or(covers) && view.selects(&client, from))
+}
+
 /// With a rule for any host, the user has decided.
 fn is_closed_to_hosts(view: &View, container: &Endpoint) -> bool {
     let is_host = |condition: &&Selector| matches!(condition, Selector::FromHost(_));
@@ -81,11 +141,14 @@ fn is_closed_to_hosts(view: &View, container: &Endpoint) -> bool {
 impl EndedAccess {
     /// Returns the command that keeps the path, in a form that 0.7.0 accepts too.
     pub fn keeping_rule(&self) -> Option<ShellCommand> {
-        let Self::InternalNetwork { network } = self else {
-            return None;
-        };
-        let (from, to) = (Selector::FromHost(None), Selector::Network(network.clone()));
-        Some(command!("weft policy allow {} {}", from.stored(), to))
+        match self {
+            Self::SharedPort { .. } => None,
+            Self::InternalNetwork { network } => {
+                let (from, to) = (Selector::FromHost(None), Selector::Network(network.clone()));
+                Some(command!("weft policy allow {} {}", from.stored(), to))
+            }
+            Self::DeclaredClient { rule, .. } => Some(rule.command("allow")),
+        }
     }
 }
 
@@ -112,6 +175,12 @@ impl fmt::Display for EndedAccess {
                 f,
                 "a host's programs no longer reach other hosts' containers in the internal network \
                  {network}"
+            ),
+            Self::DeclaredClient { container, rule } => write!(
+                f,
+                "{ALLOW_FROM_LABEL} of {container} no longer admits {}, because the container's own \
+                 application has that name",
+                rule.from
             ),
         }?;
         self.keeping_rule()

@@ -1,6 +1,7 @@
 use super::*;
 use crate::admissions::admissions_of;
 use crate::suggestions::{bound_forms, disambiguated};
+use crate::ended_access::ended_access;
 use crate::objects::{Lineage, Object, UnmatchedRow, ALLOW_FROM_LABEL, Endpoint, ManualName, PROJECT_LABEL, ServicePort};
 use crate::view::{Admitted, Away};
 use crate::{AddressPlan, ClusterId, EndpointId, NodeId, Proto};
@@ -273,4 +274,25 @@ fn name_is_not_bound_before_the_engine_has_reported_the_project() {
     view.endpoints[0].set_incomplete(true);
     let service = bind_service(&view, web()).unwrap();
     assert_eq!(service.binding, Some(Binding::Unbound));
+}
+
+#[test]
+fn clients_that_a_label_loses_are_listed_with_a_rule_that_keeps_them() {
+    for (containers, keeping) in [
+        (["db.prod", "web.prod", "web.test"], "web,network=test db,network=prod:5432"),
+        (["shop/db", "shop/web", "web.test"], "web,network=test shop/db:5432"),
+        (["db.prod", "web.prod", "blog/web"], "blog/web db,network=prod:5432"),
+    ] {
+        let mut view = view(&containers);
+        let label = (ALLOW_FROM_LABEL.to_owned(), "web:5432".to_owned());
+        view.endpoints[0].labels.extend([label]);
+        let admissions = admissions_of(&view, &view.endpoints[0]);
+        assert_eq!(selected(&view, &admissions[0].from), [2]);
+
+        let ended = |view: &View| Vec::from_iter(ended_access(view, 1, view.endpoints.iter()));
+        let rules: Vec<_> = ended(&view).iter().map(|one| one.keeping_rule()).collect();
+        assert_eq!(rules, [Some(rule(keeping).command("allow"))]);
+        view.rules = vec![rule(keeping)];
+        assert_eq!(ended(&view), []);
+    }
 }
