@@ -23,7 +23,7 @@ use crate::carrier::{Carrier, VxlanPeer, VxlanView, Why};
 use crate::objects::{ClosedPorts, PolicyMode, services_of_containers, unrecorded_services};
 use crate::objects::{Endpoint, Liveness, ManualName, Member, NetworkView, Rule, Service};
 use crate::objects::{
-    Kind, Level, PortReservation, ProjectFile, ProjectHomes, ProjectPart, PublicKey,
+    Kind, Level, PortReservation, ProjectFile, ProjectHomes, ProjectPart, PublicKey, REPLICATED_LABEL,
 };
 use crate::path::{Path, PathInfo};
 use crate::public::is_public;
@@ -243,6 +243,7 @@ impl View {
 
     /// Computes `container_ports`, `unrouted_ports` and `remote_ports` from the other fields.
     pub fn derive_ports(&mut self) {
+        self.mark_older_replicas();
         let vip = self.plan.container_ports4();
         let reservations: Vec<_> = self.reservations_of(self.me).collect();
         let services = services_of_containers(&self.me, vip, &self.endpoints, &reservations);
@@ -254,6 +255,27 @@ impl View {
 
         (self.container_ports, self.unrouted_ports) = all.into_iter().partition(Service::is_routed);
         self.remote_ports = services.remote;
+    }
+
+    /// The records of 0.7.0 lack the label `weft.replicated`. Its containers are assumed to have the
+    /// label of their namesakes, so that they keep sharing their ports during an upgrade.
+    fn mark_older_replicas(&mut self) {
+        if self.behind.is_empty() {
+            return;
+        }
+
+        let replicated = self.endpoints.iter().filter(|e| e.is_replicated());
+        let replicated: Vec<_> = replicated.cloned().collect();
+        for container in &mut self.endpoints {
+            let is_older = matches!(self.behind.get(&container.node), Some(Some(_)));
+            if is_older
+                && container.project().is_none()
+                && replicated.iter().any(|other| other.is_replica_of(container))
+            {
+                let label = (REPLICATED_LABEL.to_owned(), true.to_string());
+                container.labels.extend([label]);
+            }
+        }
     }
 
     /// All services that packets are balanced for. Those that users created come before ports of

@@ -2,7 +2,7 @@ use super::*;
 use crate::admissions::admissions_of;
 use crate::suggestions::{bound_forms, disambiguated};
 use crate::ended_access::ended_access;
-use crate::objects::{Lineage, Object, UnmatchedRow, ALLOW_FROM_LABEL, Endpoint, ManualName, PROJECT_LABEL, ServicePort};
+use crate::objects::{Level, Lineage, Object, REPLICATED_LABEL, UnmatchedRow, ALLOW_FROM_LABEL, Endpoint, ManualName, PROJECT_LABEL, ServicePort};
 use crate::view::{Admitted, Away};
 use crate::{AddressPlan, ClusterId, EndpointId, NodeId, Proto};
 
@@ -295,4 +295,22 @@ fn clients_that_a_label_loses_are_listed_with_a_rule_that_keeps_them() {
         view.rules = vec![rule(keeping)];
         assert_eq!(ended(&view), []);
     }
+}
+
+#[test]
+fn replicated_container_shares_its_port_with_namesakes_on_hosts_with_0_7_0() {
+    let other = NodeId([2; 32]);
+    let services = |behind: &[NodeId]| {
+        let mut view = view(&["db.default", "db.default"]);
+        for container in &mut view.endpoints {
+            container.set_published_ports(&["5432:5432".parse().unwrap()]);
+        }
+        let label = (REPLICATED_LABEL.to_owned(), "true".to_owned());
+        view.endpoints[0].labels.extend([label]);
+        view.endpoints[1].node = other;
+        view.behind = behind.iter().map(|id| (*id, Some(Level::PREVIOUS))).collect();
+        view.derive_ports();
+        view.container_ports.len()
+    };
+    assert_eq!((services(&[other]), services(&[])), (1, 2));
 }
