@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use serde::Deserialize;
-use weft_compose::mounts::is_data_directory;
+use weft_compose::mounts::{is_data_directory, is_data_path};
 
 use super::summary::DataMount;
 
@@ -41,6 +41,25 @@ pub fn has_data(mounts: Vec<Mount>) -> bool {
     !with_data(mounts, Path::new("")).is_empty()
 }
 
+/// Like [`has_data`], for a container of another machine. `is_file` says whether a path exists
+/// there, and is no directory.
+pub fn has_remote_data(
+    mounts: &[Mount],
+    is_file: impl Fn(&str) -> anyhow::Result<bool>,
+) -> anyhow::Result<bool> {
+    for mount in mounts.iter().filter(|mount| mount.is_writable) {
+        let holds_data = match mount.r#type.as_str() {
+            "volume" => true,
+            "bind" => is_data_path(mount.source.as_ref(), Path::new("")) && !is_file(&mount.source)?,
+            _ => false,
+        };
+        if holds_data {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -69,6 +88,15 @@ mod tests {
                 "/etc/compose/shop".as_ref(),
             );
             assert_eq!(!found.is_empty(), has_data, "{source}");
+        }
+    }
+
+    #[test]
+    fn the_other_machine_says_whether_its_bind_is_a_directory() {
+        for (source, is_file) in [("/bin/sh", false), ("/var", true)] {
+            let mounts = json!([{"Type": "bind", "Source": source, "RW": true}]);
+            let mounts: Vec<Mount> = serde_json::from_value(mounts).unwrap();
+            assert_eq!(has_remote_data(&mounts, |_| Ok(is_file)).unwrap(), !is_file);
         }
     }
 }

@@ -20,6 +20,9 @@ use crate::remote::host::{Host, Status};
 /// Prints the running containers of the engine `$0`. An engine that does not answer runs none.
 const INSPECT: &str = r#"ids=$("$0" ps -q 2>/dev/null) && [ -n "$ids" ] || { echo []; exit; }; "$0" container inspect $ids"#;
 
+/// Prints `file` if the path `$0` exists, and is no directory.
+const IS_FILE: &str = r#"[ ! -e "$0" ] || [ -d "$0" ] || echo file"#;
+
 /// Returns the paths that end in the clusters of these hosts.
 pub(super) fn ending(hosts: &[(&Host<'_>, Status)]) -> anyhow::Result<BTreeSet<EndedAccess>> {
     let is_older = |status: &Status| Level::of_version(&status.version) == Some(Level::PREVIOUS);
@@ -98,7 +101,11 @@ fn add_engine_facts(view: &mut View, host: &Host<'_>, status: &Status) -> anyhow
     } in running_containers(host)?
     {
         let name = Label::near(&name).ok();
-        let has_data = mounts::has_data(mounts);
+        if !publishing.iter().any(|e| e.names.first() == name.as_ref()) {
+            continue;
+        }
+
+        let has_data = mounts::has_remote_data(&mounts, |path| is_file(host, path))?;
         for container in publishing
             .iter_mut()
             .filter(|e| e.names.first() == name.as_ref())
@@ -111,6 +118,11 @@ fn add_engine_facts(view: &mut View, host: &Host<'_>, status: &Status) -> anyhow
         }
     }
     Ok(())
+}
+
+fn is_file(host: &Host<'_>, path: &str) -> anyhow::Result<bool> {
+    let output = host.as_root(&format!("sh -c {} {}", quoted(IS_FILE), quoted(path)), &[])?;
+    Ok(output.trim() == "file")
 }
 
 fn running_containers(host: &Host<'_>) -> anyhow::Result<Vec<Inspected>> {
