@@ -86,7 +86,7 @@ fn declared_namesakes(view: &View, to: &Endpoint) -> Vec<EndedAccess> {
         for from in namesakes.filter(|from| !is_admitted(view, from, to, *ports)) {
             let server = match selector_of(view, to) {
                 Selector::Name(own) => stored_end(&own, to),
-                other => other,
+                other => other.widened(),
             };
             ended.push(EndedAccess::DeclaredClient {
                 container: to.called(),

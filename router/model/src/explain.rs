@@ -15,7 +15,7 @@ use crate::reach::{
 use crate::routing::Routing;
 use crate::rule_advice::{
     Objection, allowing, for_all_namesakes, in_common_project, objection, selector_of,
-    within_project, without_projects,
+    within_project,
 };
 use crate::shared_names::SharedName;
 use crate::view::View;
@@ -315,7 +315,7 @@ fn refused(
 
     let mut rule = question.clone();
     if !view.selects(&rule.from, from) {
-        rule.from = without_projects(&selector_of(view, from));
+        rule.from = selector_of(view, from);
     }
     let server = view
         .overlay_ip(attempt.to)

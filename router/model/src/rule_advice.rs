@@ -321,10 +321,7 @@ pub fn selector_of(view: &View, container: &Endpoint) -> Selector {
     });
     let shared = shared.unwrap_or_else(|| Selector::Network(container.network.clone()));
     match (container.project(), shared.bare_name()) {
-        // 0.7.0 reads this form in recorded rows.
-        (None, Some(name)) if is_ambiguous(view, name) => {
-            Binding::Network(container.network.clone()).selector(name).widened()
-        }
+        (None, Some(name)) if is_ambiguous(view, name) => Binding::Network(container.network.clone()).selector(name),
         (project, _) => within_project(shared, project),
     }
 }
@@ -334,12 +331,6 @@ fn is_ambiguous(view: &View, name: &BoundName) -> bool {
     let all = view.containers_of(&Selector::Name(name.clone()));
     let first = all.first().map(|first| Binding::of(first));
     first.is_some_and(|first| !all.iter().all(|other| first.includes(other)))
-}
-
-/// Turns `web,network=prod` into `web@prod`, which leaves out the projects in that network.
-pub(crate) fn without_projects(end: &Selector) -> Selector {
-    let narrow = end.narrowed().filter(|_| end.bare_name().is_none());
-    narrow.unwrap_or_else(|| end.clone())
 }
 
 /// Turns `web` into `*/web` if a command would refuse the bare name.

@@ -3,7 +3,7 @@
 
 use crate::binding::{applications, is_defined};
 use crate::objects::{Binding, Rule, Selector, UnmatchedRow};
-use crate::rule_advice::{common_project, within_project, without_projects};
+use crate::rule_advice::{common_project, within_project};
 use crate::shared_names::SharedName;
 use crate::view::View;
 
@@ -35,6 +35,12 @@ pub fn bound_forms(view: &View, row: &UnmatchedRow) -> Vec<Rule> {
         forms.extend(defined.filter(covers));
         forms
     })
+}
+
+/// Turns a row's `web,network=prod` into `web@prod`. Rows have the wider form, which 0.7.0 reads.
+fn without_projects(end: &Selector) -> Selector {
+    let narrow = end.narrowed().filter(|_| end.bare_name().is_none());
+    narrow.unwrap_or_else(|| end.clone())
 }
 
 fn combinations(rule: &Rule, forms: impl Fn(&Selector) -> Vec<Selector>) -> Vec<Rule> {

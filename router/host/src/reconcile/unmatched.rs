@@ -180,7 +180,7 @@ impl UnmatchedTraffic {
         let rows = refused.into_iter().filter_map(|((client, name), queries)| {
             let client = view.endpoint_at(client)?;
             let rule = Rule {
-                from: selector_of(view, client),
+                from: selector_of(view, client).widened(),
                 to: Servers {
                     at: name.into(),
                     ports: None,
@@ -270,7 +270,7 @@ fn rows(all: &Addresses<'_>, lookups: &Lookups, flow: UnmatchedFlow) -> Vec<Unma
     let rules = names
         .into_iter()
         .filter_map(|name| allowing(view, from, to, name, Traffic::Port(proto, port)));
-    let rules: Vec<Rule> = rules.collect();
+    let rules: Vec<Rule> = rules.map(|rule| rule.widened()).collect();
 
     let mut ends = vec![from];
     ends.extend(&servers);

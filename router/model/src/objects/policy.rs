@@ -187,7 +187,7 @@ impl Rule {
     }
 
     /// Returns the rule in the text of its record, which 0.7.0 enforces.
-    pub(super) fn widened(&self) -> Self {
+    pub fn widened(&self) -> Self {
         self.with_ends(self.ends().map(Selector::widened))
     }
 
