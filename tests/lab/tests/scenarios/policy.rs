@@ -51,7 +51,7 @@ fn a_rule_opens_an_internal_network_for_one_pair_and_port() {
     let repair = refused_by(&h2, "web", &format!("{}:80", db.ip()));
     assert_eq!(repair, "weft policy allow web db:80");
     let allowed = h2.weft(&["policy", "allow", "web", "db:80"]).ok();
-    assert_eq!(allowed, "web may connect to db:80");
+    assert_eq!(allowed, "web@default may connect to db@back:80");
     for to in [
         "db:80".to_owned(),
         format!("{}:80", db.ip()),

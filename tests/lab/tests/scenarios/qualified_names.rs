@@ -48,7 +48,7 @@ fn advice_names_the_project_so_that_a_later_namesake_stays_out() {
     drop(client);
 
     weft("policy allow web db:80").ok();
-    assert!(!weft("policy suggest default").ok().contains(allow));
+    assert_eq!(weft("policy suggest default --json").json()["rules"], json!([]));
     weft("policy rm web db:80").ok();
     h1.paste(allow).ok();
 
@@ -272,7 +272,9 @@ fn service_of_one_network_leaves_the_other_its_own_container() {
     assert_eq!(backends(&host, "db"), json!([prod.ip()]));
     for (from, wanted) in [(&client, "test-db"), (&other, "prod-db")] {
         lab.wait(wanted, 20, || {
-            from.ask("tcp", "db:80").stdout.starts_with(wanted)
+            let address = from.run(&words("dig +short +search db")).stdout;
+            let answer = from.ask("tcp", &format!("{}:80", address.trim()));
+            answer.stdout.starts_with(wanted)
         });
     }
 

@@ -171,6 +171,10 @@ fn a_container_is_in_several_networks_and_has_the_address_it_asks_for() {
     reaches(lab, (on_h1, "web", "blue"), "blue", "blue");
     reaches(lab, (on_h1, "web", "weft"), "green", "green");
     reaches(lab, (on_h2, "blue", "blue"), "web", "web");
+    lab.wait("its two endpoints are one application", 20, || {
+        let allow = ["policy", "allow", "web", "example.com:443"];
+        engines.scene.h1.weft(&allow).stdout.starts_with("web@")
+    });
     on_h1.run(&["restart", "-t", "0", "web"]).ok();
     assert_eq!(address(on_h1, "web", "weft"), "10.32.0.77");
     reaches(lab, (on_h1, "web", "blue"), "blue", "blue");

@@ -47,7 +47,7 @@ fn the_internet_is_no_lan_member_or_metadata_service() {
     let added = allow(h1, "crawler", "@internet:80,443");
     assert_eq!(
         added,
-        "crawler may connect to @internet:80\ncrawler may connect to @internet:443"
+        "crawler@default may connect to @internet:80\ncrawler@default may connect to @internet:443"
     );
     for to in at(&public) {
         lab.wait(&format!("{to} answers"), 20, || reaches(&crawler, &to));
@@ -100,21 +100,21 @@ fn a_rule_can_need_several_conditions_and_name_a_host() {
     assert!(reaches(&other, host) && !reaches(&blue, host));
     assert_eq!(
         refused_by(&h1, &blue.ip().to_string(), "h2:80"),
-        "weft policy allow web @host/h2:80"
+        "weft policy allow web@blue @host/h2:80"
     );
     let closed = allow(&h1, "other", "@host/h2:81");
     assert!(closed.contains("h2 does not open port 81/tcp"), "{closed}");
     lab.wait("events name the host that made each change", 20, || {
         let events = h1.weft(&["events"]).ok();
         events.contains("h2 changed the policy: enforce blue")
-            && events.contains("h2 changed the policy: allow other @host/h2:80")
-            && events.contains("h1 changed the policy: allow other @host/h2:81")
+            && events.contains("h2 changed the policy: allow other@default @host/h2:80")
+            && events.contains("h1 changed the policy: allow other@default @host/h2:81")
     });
     h2.weft(&["policy", "rm", "other", "@host/h2:80"]).ok();
     lab.wait("also a removal", 20, || {
         h1.weft(&["events"])
             .ok()
-            .contains("h2 changed the policy: rm other @host/h2:80")
+            .contains("h2 changed the policy: rm other@default @host/h2:80")
     });
 }
 
@@ -183,7 +183,7 @@ fn a_rule_that_can_never_match_is_refused_with_the_form_that_would() {
     assert_eq!(h1.weft(&["policy", "export"]).ok(), "# no rules");
     assert_eq!(
         allow(&h1, "web", "api.example.com"),
-        "web may connect to api.example.com"
+        "web@default may connect to api.example.com"
     );
     // An exported file may have such a rule.
     let apply = |file: &str| h1.weft_with(&["policy", "apply", "-"], file.as_bytes());
