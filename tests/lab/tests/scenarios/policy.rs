@@ -69,7 +69,7 @@ fn a_rule_opens_an_internal_network_for_one_pair_and_port() {
     let rule = &rows["rules"][0];
     assert_eq!(
         (&rule["from"], &rule["to"]),
-        (&"web".into(), &"db:80".into())
+        (&"web@default".into(), &"db@back:80".into())
     );
     assert_eq!((&rule["clients"], &rule["servers"]), (&1.into(), &1.into()));
     // Open connections end with the rule.

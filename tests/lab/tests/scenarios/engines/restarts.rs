@@ -141,7 +141,9 @@ fn rules_apply_to_all_packets_of_a_container_with_a_second_address() {
         engine.exec(from, &[&ask[..], flags].concat()).stdout
     };
     // Servers see the address that the container's name has.
-    for to in ["db:80".to_owned(), format!("{}:80", db.ip())] {
+    let service = h1.weft(&["service", "inspect", "db", "--json"]).json();
+    let vip = service["vip"].as_str().unwrap();
+    for to in [format!("{vip}:80"), format!("{}:80", db.ip())] {
         lab.wait(&format!("web reaches {to} from {first}"), 30, || {
             ask("web", &to, &[]).starts_with(&format!("db {first} "))
         });

@@ -195,17 +195,20 @@ fn a_rule_that_can_never_match_is_refused_with_the_form_that_would() {
     assert!(
         h1.weft(&["policy", "ls"])
             .ok()
-            .contains("warning: the rule \"web db.default\" never matches")
+            .contains("warning: the rule \"web@default db.default\" never matches")
     );
     // More rules than a host can store.
     let large: String = (1..=10_001)
         .map(|port| format!("allow web db:{port}\n"))
         .collect();
     apply(&large).fails_with(1);
-    assert_eq!(h1.weft(&["policy", "export"]).ok(), "allow web db.default");
+    assert_eq!(
+        h1.weft(&["policy", "export"]).ok(),
+        "allow web@default db.default"
+    );
     let status = h1.weft(&["status"]).ok();
     assert!(
-        status.contains("to remove it: weft policy rm web db.default"),
+        status.contains("to remove it: weft policy rm web@default db.default"),
         "{status}"
     );
     h1.weft(&["policy", "rm", "web", "db.default"]).ok();

@@ -191,11 +191,11 @@ fn an_underscore_in_a_name_is_no_hyphen() {
             .ok()
             .contains("status: NOERROR")
     };
-    scene.allow("shop", "a-b.example.com:80");
+    scene.allow("*/shop", "a-b.example.com:80");
     assert!(is_found("a-b.example.com") && !is_found("a_b.example.com"));
     let replaced = scene
         .host
-        .weft(&["policy", "allow", "shop", "a_b.example.com:80"])
+        .weft(&["policy", "allow", "*/shop", "a_b.example.com:80"])
         .ok();
     assert!(replaced.contains("it replaces the rule"), "{replaced}");
     assert!(reaches(&shop, "a_b.example.com") && !is_found("a-b.example.com"));
