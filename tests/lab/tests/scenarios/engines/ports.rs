@@ -97,7 +97,11 @@ fn namesakes_with_data_share_a_port_only_if_they_are_replicated() {
 
     // The port of a stopped database must not lead to the other one.
     engines.on_h1.run(&words("rm -f one")).ok();
-    answers(&engines, &scene.h1, "127.0.0.1:8080", "");
+    scene
+        .lab
+        .wait("h1 closes the port for the other one", 20, || {
+            scene.h1.weft(&["status"]).ok().contains("it is reserved")
+        });
     assert_eq!(servers_at(&scene.h1, "127.0.0.1"), [String::new()].into());
 
     engines.on_h2.run(&words("rm -f two")).ok();
