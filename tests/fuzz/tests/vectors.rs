@@ -393,6 +393,22 @@ fn hosts_and_unbound_names_in_rules_are_labels_for_0_7_0() {
     assert_eq!(Object::Rule(rule).encode(lineage), entry.bytes());
 }
 
+#[test]
+fn narrow_ends_of_a_rule_follow_the_text_that_0_7_0_enforces() {
+    let known = read(include_str!("../../vectors/unreleased.txt"));
+    let entry = known
+        .iter()
+        .find(|entry| entry.name == "record 16 narrow")
+        .unwrap();
+    let key = &weft_model::digest::sha256(b"web,network=prod api:80")[..16];
+    let decoded = Object::decode(Kind::EXTENDED_RULE, &NodeId([1; 32]), key, &entry.bytes());
+    let Some((Object::Rule(rule), lineage)) = decoded else {
+        panic!("{decoded:?}");
+    };
+    assert_eq!(rule.shown().to_string(), "web@prod api:80");
+    assert_eq!(Object::Rule(rule).encode(lineage), entry.bytes());
+}
+
 /// A host that ran the old version starts from its disk, and shows everything that was there;
 /// nothing is lost.
 #[test]

@@ -306,7 +306,7 @@ fn other_hosts_need_a_rule_for_an_internal_network() {
 
     view.rules = vec![Rule {
         from: "@host/*".parse().unwrap(),
-        to: "network=blue:80".parse().unwrap(),
+        to: "web:80".parse().unwrap(),
     }];
     assert_eq!(code(&ask(&view, other, BLUE, WEB)), "+rule");
     assert_eq!(code(&ask(&view, other, BLUE, SSH)), "-internal");

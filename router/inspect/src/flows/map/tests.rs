@@ -467,7 +467,7 @@ fn arrow_has_its_rule_or_the_command_for_one() {
                 &rules,
                 open(),
                 ArrowState::Allowed,
-                "app0 app1:8080",
+                "*/app0 */app1:8080",
             ),
             (
                 PolicyMode::Enforce,
@@ -488,7 +488,7 @@ fn arrow_has_its_rule_or_the_command_for_one() {
                 &rules,
                 refused(),
                 ArrowState::Allowed,
-                "app0 app1:8080",
+                "*/app0 */app1:8080",
             ),
         ];
         for (mode, rules, figures, state, text) in cases {
