@@ -147,13 +147,11 @@ fn check_hosts(hosts: &[Host<'_>], args: &UpgradeArgs) -> anyhow::Result<()> {
 
     let ending = access::ending(&running).context("nothing was changed")?;
     if !ending.is_empty() {
-        let lines: String = ending
-            .iter()
-            .map(|access| format!("\n  * {access}"))
-            .collect();
-        bail!(
-            "nothing was changed, because after the upgrade{lines}\nto continue despite this, add: --accept"
-        );
+        // An error has a single line, in which a command would run into the next text.
+        for access in &ending {
+            eprintln!("weft: after the upgrade, {access}");
+        }
+        bail!("nothing was changed, because these paths would end; to continue, add: --accept");
     }
     Ok(())
 }

@@ -114,7 +114,10 @@ fn upgrade_lists_the_paths_that_end_and_needs_accept() {
             .sh(&format!("{run} --name front -p 8080:80 web"))
             .ok();
     }
-    h1.sh("docker run -d --network back --name db web").ok();
+    h1.sh("docker run -d --network back --name inner --network-alias job web
+           docker run -d --network weft --network-alias job web
+           docker run -d --network back --name db -l weft.allow-from=job:80 web")
+        .ok();
     h1.sh("weft policy allow front db:80").ok();
     lab.wait("h1 knows all containers", 30, || {
         let listed = h1.sh("weft ps").ok();
@@ -130,12 +133,15 @@ fn upgrade_lists_the_paths_that_end_and_needs_accept() {
     assert!(!error.contains("front"), "{error}");
     assert_eq!(h1.status()["version"], "0.7.0");
 
-    // 0.7.0 accepts the advised rule.
-    let (_, rule) = error
-        .split_once("internal network back; to keep that: ")
-        .unwrap();
-    h1.sh(rule.lines().next().unwrap()).ok();
-    assert!(!upgrade("").fails_with(1).contains("internal network"));
+    // 0.7.0 accepts the advised rules.
+    let paths = ["internal network back", "weft.allow-from of db"];
+    for path in paths {
+        let line = error.lines().find(|line| line.contains(path));
+        let (_, rule) = line.expect(&error).split_once("to keep that: ").unwrap();
+        h1.sh(rule).ok();
+    }
+    let error = upgrade("").fails_with(1);
+    assert!(!paths.iter().any(|path| error.contains(path)), "{error}");
 
     upgrade(" --accept").ok();
     let address = h1
@@ -152,7 +158,7 @@ fn upgrade_lists_the_paths_that_end_and_needs_accept() {
         let status = h1.sh("weft status").ok();
         status.contains("postgres no longer share") && status.contains("internal network back")
     });
-    h1.sh("docker rm -f db postgres").ok();
+    h1.sh("docker rm -f db inner postgres").ok();
     lab.wait("the list ends with the containers", 20, || {
         !h1.sh("weft status").ok().contains("since the upgrade")
     });
