@@ -228,6 +228,19 @@ impl<'a> Claimant<'a> {
         application
     }
 
+    /// Whether a host has reserved a port for this container of its own before the container's data
+    /// was known.
+    pub(super) fn was_before_its_data(&self, host: NodeId, holder: &Application) -> bool {
+        let Application::Containers(names) = holder else {
+            return false;
+        };
+        self.containers_on(host).any(|own| {
+            matches!(own.port_pool(), PortPool::Alone(..))
+                && own.names.iter().any(|name| names.contains(name))
+                && own.pool_without_data().fits(names)
+        })
+    }
+
     fn pool(&self) -> Option<PortPool> {
         self.containers()
             .first()

@@ -68,7 +68,14 @@ impl Endpoint {
             PortPool::Replicated
         } else if self.has_data() {
             PortPool::Alone(self.node, self.called())
-        } else if self.network == default_network() {
+        } else {
+            self.pool_without_data()
+        }
+    }
+
+    /// Returns its pool until its engine has reported its mounts.
+    pub(crate) fn pool_without_data(&self) -> PortPool {
+        if self.network == default_network() {
             PortPool::Common
         } else {
             PortPool::Network(self.network.clone())
