@@ -7,7 +7,10 @@ use std::fmt;
 use serde::Serialize;
 
 use crate::admissions::{admissions_of, declared_clients, meant_client};
-use crate::objects::{ALLOW_FROM_LABEL, Binding, BoundName, Endpoint, PolicyMode, REPLICATED_LABEL, Rule, Selector, Servers, Span};
+use crate::objects::{
+    ALLOW_FROM_LABEL, Binding, BoundName, Endpoint, PolicyMode, REPLICATED_LABEL, Rule, Selector,
+    Servers, Span,
+};
 use crate::rule_advice::selector_of;
 use crate::shell::ShellCommand;
 use crate::view::View;
@@ -92,7 +95,10 @@ fn declared_namesakes(view: &View, to: &Endpoint) -> Vec<EndedAccess> {
                 container: to.called(),
                 rule: Rule {
                     from: stored_end(name, from),
-                    to: Servers { at: server, ports: *ports },
+                    to: Servers {
+                        at: server,
+                        ports: *ports,
+                    },
                 },
             });
         }
@@ -117,7 +123,10 @@ fn is_admitted(view: &View, from: &Endpoint, to: &Endpoint, ports: Option<Span>)
         return true;
     }
 
-    let rules = view.rules.iter().filter(|rule| view.selects(&rule.to.at, to));
+    let rules = view
+        .rules
+        .iter()
+        .filter(|rule| view.selects(&rule.to.at, to));
     let rules = rules.map(|rule| (rule.from.clone(), rule.to.ports));
     let declared = declared_clients(to).iter();
     let declared = declared.map(|(client, ports)| (meant_client(view, to, client), *ports));

@@ -6,10 +6,10 @@ use crate::admissions::declared_clients;
 use crate::objects::{
     ALLOW_FROM_LABEL, Binding, CHECK_LABEL, Check, CheckError, Details, Endpoint, FULL_NAMES_LABEL,
     LOCAL_PORTS_LABEL, Labels, MAX_WEIGHT, POD_LABEL, PORTS_LABEL, PUBLISH_LABEL, PortError,
-    QualifiedName, REPLICATED_LABEL, Rule, RuleError, SCHEDULER_LABEL, SCOPE_ALL, SCOPE_LABEL, SERVICE_LABEL,
-    SHARE_MOUNTS_LABEL, SLOW_START_LABEL, Scheduling, SchedulingError, Selector, WEFT_PREFIX,
-    WEIGHT_LABEL, common_labels, is_declared, is_interpreted, parse_slow_start, read_allow_from,
-    read_declared_ports,
+    QualifiedName, REPLICATED_LABEL, Rule, RuleError, SCHEDULER_LABEL, SCOPE_ALL, SCOPE_LABEL,
+    SERVICE_LABEL, SHARE_MOUNTS_LABEL, SLOW_START_LABEL, Scheduling, SchedulingError, Selector,
+    WEFT_PREFIX, WEIGHT_LABEL, common_labels, is_declared, is_interpreted, parse_slow_start,
+    read_allow_from, read_declared_ports,
 };
 use crate::view::View;
 use crate::{Label, NameError, ServiceName, command};
@@ -316,7 +316,10 @@ impl Labelled<'_> {
     fn check_service(&self, value: &str) -> Result<(), NoEffect> {
         let name = Label::parse(self.endpoint.declared_service().unwrap_or(value))?;
         if let Some(service) = self.view.service(name.as_str()) {
-            require(is_declared(&service.spec), NoEffect::ManualService(name.clone()))?;
+            require(
+                is_declared(&service.spec),
+                NoEffect::ManualService(name.clone()),
+            )?;
             return match &service.spec.binding {
                 Some(binding) if !binding.includes(self.endpoint) => {
                     Err(NoEffect::OtherApplication(name, binding.clone()))

@@ -82,7 +82,9 @@ impl Outside {
 pub fn named_addresses(view: &View, at: &Selector) -> Vec<IpAddr> {
     match at {
         Selector::Outside(net) if net.prefix_len() == net.max_prefix_len() => vec![net.addr()],
-        Selector::Name(name) | Selector::Defined(name) => bound_addresses(view, |bound| bound == name.as_str()),
+        Selector::Name(name) | Selector::Defined(name) => {
+            bound_addresses(view, |bound| bound == name.as_str())
+        }
         Selector::Domain(name) => match name.in_cluster() {
             Some(name) => bound_addresses(view, |bound| bound == name.as_str()),
             None => bound_addresses(view, |bound| name.matches(bound)),

@@ -321,7 +321,9 @@ pub fn selector_of(view: &View, container: &Endpoint) -> Selector {
     });
     let shared = shared.unwrap_or_else(|| Selector::Network(container.network.clone()));
     match (container.project(), shared.bare_name()) {
-        (None, Some(name)) if is_ambiguous(view, name) => Binding::Network(container.network.clone()).selector(name),
+        (None, Some(name)) if is_ambiguous(view, name) => {
+            Binding::Network(container.network.clone()).selector(name)
+        }
         (project, _) => within_project(shared, project),
     }
 }
@@ -336,7 +338,9 @@ fn is_ambiguous(view: &View, name: &BoundName) -> bool {
 /// Turns `web` into `*/web` if a command would refuse the bare name.
 pub(crate) fn for_all_namesakes(view: &View, end: &Selector) -> Selector {
     match end.bare_name() {
-        Some(name) if !is_defined(view, name) && applications(view, name).len() > 1 => Selector::Everywhere(name.clone()),
+        Some(name) if !is_defined(view, name) && applications(view, name).len() > 1 => {
+            Selector::Everywhere(name.clone())
+        }
         _ => end.clone(),
     }
 }

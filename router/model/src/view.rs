@@ -23,7 +23,8 @@ use crate::carrier::{Carrier, VxlanPeer, VxlanView, Why};
 use crate::objects::{ClosedPorts, PolicyMode, services_of_containers, unrecorded_services};
 use crate::objects::{Endpoint, Liveness, ManualName, Member, NetworkView, Rule, Service};
 use crate::objects::{
-    Kind, Level, PortReservation, ProjectFile, ProjectHomes, ProjectPart, PublicKey, REPLICATED_LABEL,
+    Kind, Level, PortReservation, ProjectFile, ProjectHomes, ProjectPart, PublicKey,
+    REPLICATED_LABEL,
 };
 use crate::path::{Path, PathInfo};
 use crate::public::is_public;
@@ -270,7 +271,9 @@ impl View {
             let is_older = matches!(self.behind.get(&container.node), Some(Some(_)));
             if is_older
                 && container.project().is_none()
-                && replicated.iter().any(|other| other.is_replica_of(container))
+                && replicated
+                    .iter()
+                    .any(|other| other.is_replica_of(container))
             {
                 let label = (REPLICATED_LABEL.to_owned(), true.to_string());
                 container.labels.extend([label]);

@@ -202,7 +202,10 @@ pub(crate) fn service(row: &ServiceRow) -> String {
             _ => format!("endpoints named {name}, in {binding}"),
         }
     } else if let Some(binding) = &row.spec.binding {
-        format!("endpoints with {}, in {binding}", list(&row.spec.selector_words()))
+        format!(
+            "endpoints with {}, in {binding}",
+            list(&row.spec.selector_words())
+        )
     } else if QualifiedName::in_labels(&row.spec.selector).is_some() {
         format!(
             "containers of the Compose service {}",

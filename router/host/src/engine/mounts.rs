@@ -50,7 +50,9 @@ pub fn has_remote_data(
     for mount in mounts.iter().filter(|mount| mount.is_writable) {
         let holds_data = match mount.r#type.as_str() {
             "volume" => true,
-            "bind" => is_data_path(mount.source.as_ref(), Path::new("")) && !is_file(&mount.source)?,
+            "bind" => {
+                is_data_path(mount.source.as_ref(), Path::new("")) && !is_file(&mount.source)?
+            }
             _ => false,
         };
         if holds_data {

@@ -177,7 +177,10 @@ impl Policy {
         });
         let rows = rules.values().flat_map(|row| {
             let rules = disambiguated(&view, row).into_iter();
-            rules.map(|rule| UnmatchedRow { rule, ..row.clone() })
+            rules.map(|rule| UnmatchedRow {
+                rule,
+                ..row.clone()
+            })
         });
         Ok(Suggestions {
             rules: rows.collect(),

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tracing::info;
 use weft_model::binding::applications_of;
 use weft_model::objects::{
-    Binding, Endpoint, HealthCheck, Liveness, ServicePort, ServiceSpec, declared_check, declared_selector,
-    declared_services, is_declared,
+    Binding, Endpoint, HealthCheck, Liveness, ServicePort, ServiceSpec, declared_check,
+    declared_selector, declared_services, is_declared,
 };
 use weft_model::view::View;
 use weft_model::{NodeId, ServiceName};
@@ -229,7 +229,9 @@ mod tests {
     fn service_belongs_to_the_application_that_declared_it() {
         let of = |node, labels: [(&str, &str); 2]| {
             let mut container = web(node);
-            container.labels.extend(labels.map(|(k, v)| (k.to_owned(), v.to_owned())));
+            container
+                .labels
+                .extend(labels.map(|(k, v)| (k.to_owned(), v.to_owned())));
             container
         };
         let shop = of(ONE, [(PROJECT_LABEL, "shop"), (PORTS_LABEL, "8080:80")]);
@@ -243,7 +245,8 @@ mod tests {
         store(&mut view, spec);
 
         // A later application gets no clients, adds no port, and can't open the service.
-        view.endpoints.push(of(TWO, [(PROJECT_LABEL, "blog"), (SCOPE_LABEL, "all")]));
+        view.endpoints
+            .push(of(TWO, [(PROJECT_LABEL, "blog"), (SCOPE_LABEL, "all")]));
         assert_eq!(view.selected(&view.services[0]), [&view.endpoints[0]]);
         assert_eq!(steps(&view), []);
 

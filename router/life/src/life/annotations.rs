@@ -137,7 +137,12 @@ impl Life {
     }
 
     /// Sets [`Details::networks`].
-    pub fn set_networks(&mut self, id: EndpointId, networks: Vec<weft_model::NetworkName>, now: WallMicros) {
+    pub fn set_networks(
+        &mut self,
+        id: EndpointId,
+        networks: Vec<weft_model::NetworkName>,
+        now: WallMicros,
+    ) {
         if let Some(stored) = self.attachments.details(&id) {
             let details = Details {
                 networks,

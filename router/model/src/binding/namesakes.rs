@@ -79,7 +79,11 @@ fn absent(view: &View) -> BTreeMap<String, BTreeSet<Binding>> {
         }
     }
 
-    for away in view.away.iter().filter(|away| !away.is_removed && !away.endpoint.is_incomplete()) {
+    for away in view
+        .away
+        .iter()
+        .filter(|away| !away.is_removed && !away.endpoint.is_incomplete())
+    {
         for name in &away.endpoint.names {
             all.entry(name.to_string())
                 .or_default()

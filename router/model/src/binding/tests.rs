@@ -1,8 +1,11 @@
 use super::*;
 use crate::admissions::admissions_of;
-use crate::suggestions::{bound_forms, disambiguated};
 use crate::ended_access::ended_access;
-use crate::objects::{Level, Lineage, Object, REPLICATED_LABEL, UnmatchedRow, ALLOW_FROM_LABEL, Endpoint, ManualName, PROJECT_LABEL, ServicePort};
+use crate::objects::{
+    ALLOW_FROM_LABEL, Endpoint, Level, Lineage, ManualName, Object, PROJECT_LABEL,
+    REPLICATED_LABEL, ServicePort, UnmatchedRow,
+};
+use crate::suggestions::{bound_forms, disambiguated};
 use crate::view::{Admitted, Away};
 use crate::{AddressPlan, ClusterId, EndpointId, NodeId, Proto};
 
@@ -176,7 +179,10 @@ fn rule_of_a_network_leaves_out_a_later_project_in_it() {
 
     view.rules = vec![bound];
     assert_eq!(left_out(&view)[0].other.to_string(), "project shop");
-    assert_eq!(selected(&view, &rule("web,network=default db").from), [1, 2]);
+    assert_eq!(
+        selected(&view, &rule("web,network=default db").from),
+        [1, 2]
+    );
 }
 
 #[test]
@@ -279,9 +285,18 @@ fn name_is_not_bound_before_the_engine_has_reported_the_project() {
 #[test]
 fn clients_that_a_label_loses_are_listed_with_a_rule_that_keeps_them() {
     for (containers, keeping) in [
-        (["db.prod", "web.prod", "web.test"], "web,network=test db,network=prod:5432"),
-        (["shop/db", "shop/web", "web.test"], "web,network=test shop/db:5432"),
-        (["db.prod", "web.prod", "blog/web"], "blog/web db,network=prod:5432"),
+        (
+            ["db.prod", "web.prod", "web.test"],
+            "web,network=test db,network=prod:5432",
+        ),
+        (
+            ["shop/db", "shop/web", "web.test"],
+            "web,network=test shop/db:5432",
+        ),
+        (
+            ["db.prod", "web.prod", "blog/web"],
+            "blog/web db,network=prod:5432",
+        ),
     ] {
         let mut view = view(&containers);
         let label = (ALLOW_FROM_LABEL.to_owned(), "web:5432".to_owned());
@@ -308,7 +323,10 @@ fn replicated_container_shares_its_port_with_namesakes_on_hosts_with_0_7_0() {
         let label = (REPLICATED_LABEL.to_owned(), "true".to_owned());
         view.endpoints[0].labels.extend([label]);
         view.endpoints[1].node = other;
-        view.behind = behind.iter().map(|id| (*id, Some(Level::PREVIOUS))).collect();
+        view.behind = behind
+            .iter()
+            .map(|id| (*id, Some(Level::PREVIOUS)))
+            .collect();
         view.derive_ports();
         view.container_ports.len()
     };

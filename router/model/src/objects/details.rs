@@ -89,7 +89,12 @@ pub fn common_labels() -> impl Iterator<Item = &'static str> {
     LIMIT_LABELS
         .into_iter()
         .chain([CHECK_LABEL, WEIGHT_LABEL, ALLOW_FROM_LABEL])
-        .chain([SCHEDULER_LABEL, SLOW_START_LABEL, REPLICATED_LABEL, SCOPE_LABEL])
+        .chain([
+            SCHEDULER_LABEL,
+            SLOW_START_LABEL,
+            REPLICATED_LABEL,
+            SCOPE_LABEL,
+        ])
 }
 
 pub fn label_bytes(labels: &Labels) -> usize {

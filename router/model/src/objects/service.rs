@@ -32,11 +32,11 @@ pub use container_ports::{
     write_container_ports,
 };
 pub(crate) use container_ports::{seniority, service_of_container, services_of_containers};
-pub(crate) use declared::{SCOPE_ALL, unrecorded_services};
 pub use declared::{
-    CHECK_LABEL, PORTS_LABEL, SCOPE_LABEL, SERVICE_LABEL, declared_check, declared_selector, declared_services,
-    is_declared, read_declared_ports,
+    CHECK_LABEL, PORTS_LABEL, SCOPE_LABEL, SERVICE_LABEL, declared_check, declared_selector,
+    declared_services, is_declared, read_declared_ports,
 };
+pub(crate) use declared::{SCOPE_ALL, unrecorded_services};
 pub use port_pool::PortPool;
 pub(super) use ports::parse_port;
 pub use ports::{

@@ -67,7 +67,9 @@ impl<'c, 'a> Contest<'c, 'a> {
                 .is_some_and(|next| holds(&claim.by, next));
         let is_admitted = claim.by.service.is_created()
             || holds(&claim.by, &reservation.holder)
-            || claim.by.was_before_its_data(self.host.node, &reservation.holder)
+            || claim
+                .by
+                .was_before_its_data(self.host.node, &reservation.holder)
             || is_next_holder
             || (can_take_over && self.host.starts.includes(&claim.by, self.host.node));
         (!is_admitted).then(|| Obstacle::Reserved(reservation.holder.clone()))

@@ -9,8 +9,9 @@ use std::sync::{Arc, OnceLock};
 
 use super::View;
 use crate::Label;
-use crate::objects::{is_of_network, 
+use crate::objects::{
     BoundName, Domain, Endpoint, Groups, PROJECT_LABEL, Selector, Service, is_for_all,
+    is_of_network,
 };
 
 /// The index of a view, built when it is first needed. Only the core's views keep it, because

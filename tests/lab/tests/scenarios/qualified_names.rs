@@ -48,7 +48,10 @@ fn advice_names_the_project_so_that_a_later_namesake_stays_out() {
     drop(client);
 
     weft("policy allow web db:80").ok();
-    assert_eq!(weft("policy suggest default --json").json()["rules"], json!([]));
+    assert_eq!(
+        weft("policy suggest default --json").json()["rules"],
+        json!([])
+    );
     weft("policy rm web db:80").ok();
     h1.paste(allow).ok();
 

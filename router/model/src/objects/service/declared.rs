@@ -90,7 +90,10 @@ pub(crate) fn unrecorded_services<'a>(
 }
 
 /// Health check that containers declare for a service: the first valid one.
-pub fn declared_check<'a>(endpoints: impl IntoIterator<Item = &'a Endpoint>, service: &ServiceName) -> Option<Check> {
+pub fn declared_check<'a>(
+    endpoints: impl IntoIterator<Item = &'a Endpoint>,
+    service: &ServiceName,
+) -> Option<Check> {
     endpoints
         .into_iter()
         .filter(|endpoint| endpoint.declared_service() == Some(service.as_str()))
@@ -101,7 +104,9 @@ pub fn declared_check<'a>(endpoints: impl IntoIterator<Item = &'a Endpoint>, ser
 impl Endpoint {
     /// Whether it opens the service that it declares to all applications.
     pub fn shares_service(&self) -> bool {
-        self.labels.get(SCOPE_LABEL).is_some_and(|scope| scope == SCOPE_ALL)
+        self.labels
+            .get(SCOPE_LABEL)
+            .is_some_and(|scope| scope == SCOPE_ALL)
     }
 
     /// Returns a stand-in for a service with the check of a container that declares no service. The

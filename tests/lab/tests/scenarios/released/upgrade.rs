@@ -114,10 +114,12 @@ fn upgrade_lists_the_paths_that_end_and_needs_accept() {
             .sh(&format!("{run} --name front -p 8080:80 web"))
             .ok();
     }
-    h1.sh("docker run -d --network back --name inner --network-alias job web
+    h1.sh(
+        "docker run -d --network back --name inner --network-alias job web
            docker run -d --network weft --network-alias job web
-           docker run -d --network back --name db -l weft.allow-from=job:80 web")
-        .ok();
+           docker run -d --network back --name db -l weft.allow-from=job:80 web",
+    )
+    .ok();
     h1.sh("weft policy allow front db:80").ok();
     lab.wait("h1 knows all containers", 30, || {
         let listed = h1.sh("weft ps").ok();
