@@ -404,10 +404,13 @@ impl Inspected {
         let listed = items(Some(&listed));
         ports.extend(&listed);
 
-        let private = Vec::from_iter(private.difference(&listed).copied());
+        let private: Vec<&str> = private.difference(&listed).copied().collect();
         let mut service = Labels::from([
             (SERVICE_LABEL.to_owned(), name.to_string()),
-            (PORTS_LABEL.to_owned(), Vec::from_iter(ports).join(",")),
+            (
+                PORTS_LABEL.to_owned(),
+                ports.into_iter().collect::<Vec<_>>().join(","),
+            ),
         ]);
         if !private.is_empty() {
             service.insert(PUBLISH_LABEL.to_owned(), private.join(","));

@@ -477,8 +477,8 @@ impl Display for DaemonWarning {
             } => {
                 write!(
                     f,
-                    "port {ports} of {application} is open to all IPv4 clients past this host's \
-                     firewall, as it was before the upgrade. To close it: weft port exception rm \
+                    "whenever {application} publishes port {ports}, it is open to all IPv4 clients past \
+                     this host's firewall, as it was before the upgrade. To close it: weft port exception rm \
                      {ports}. To keep it: weft port exception keep {ports}"
                 )?;
                 allow.iter().try_for_each(|allow| {

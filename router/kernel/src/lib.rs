@@ -39,6 +39,7 @@ mod error;
 mod esp;
 pub mod filter;
 mod firewall;
+mod gateway;
 mod gro;
 mod linux;
 mod plan;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use crate::explain::own_project;
-use crate::objects::{ALLOW_FROM_LABEL, Endpoint, Rule, Selector, Service, Span};
+use crate::objects::{
+    ALLOW_FROM_LABEL, Endpoint, PROJECT_LABEL, Rule, Selector, Service, Span, query_name,
+};
 use crate::outside::named_addresses;
-use crate::rule_advice::within_project;
 use crate::view::View;
 
 /// Clients that may connect to a container, and the container's ports.
@@ -171,6 +171,40 @@ pub fn meant_client(view: &View, to: &Endpoint, client: &Selector) -> Selector {
         !view.containers_of(own).is_empty() || down.any(|away| view.selects(own, &away.endpoint))
     };
     own.find(has_name).unwrap_or_else(|| client.clone())
+}
+
+/// Returns the client's Compose project if the destination is one of that project's bare names.
+pub fn own_project<'a>(view: &View, client: &'a Endpoint, to: &Selector) -> Option<&'a str> {
+    let (Selector::Name(name), Some(project)) = (to, client.project()) else {
+        return None;
+    };
+    let name = name.as_str();
+
+    let files = view
+        .files
+        .iter()
+        .filter(|(_, file)| file.project == project);
+    let mut defined = files.flat_map(|(_, file)| &file.services);
+    let parts = view
+        .projects
+        .iter()
+        .filter(|(_, part)| part.project == project);
+    let mut created = parts.flat_map(|(_, part)| &part.services);
+    let mut running = view.containers_of(to).into_iter();
+    let is_own = running.any(|e| e.project() == Some(project) && e.has_name(name))
+        || created.any(|service| query_name(&service.name) == name)
+        || defined.any(|service| query_name(&service.name) == name);
+    is_own.then_some(project)
+}
+
+/// Adds the Compose project as a condition, because another project may get the same name later.
+pub(crate) fn within_project(selector: Selector, project: Option<&str>) -> Selector {
+    let Some(project) = project else {
+        return selector;
+    };
+    format!("{selector},{PROJECT_LABEL}={project}")
+        .parse()
+        .unwrap_or(selector)
 }
 
 fn declared(view: &View, to: &Endpoint) -> impl Iterator<Item = Admission> {

@@ -16,7 +16,7 @@ pub use self::namesakes::applications_of;
 use crate::objects::{Binding, BoundName, PolicyChange, Rule, Selector, ServiceSpec};
 use crate::outside::named_addresses;
 use crate::shell::ShellCommand;
-use crate::view::View;
+use crate::view::{NewBinding, View};
 use crate::{ServiceName, command};
 
 /// Most alternatives that an error lists.
@@ -45,13 +45,6 @@ pub enum Ambiguity {
     },
     #[error("\"{typed}\" can mean several rules; write one of these: {}", rules.join("; "))]
     SeveralRules { typed: String, rules: Vec<String> },
-}
-
-/// An unbound name that an application has got.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum NewBinding {
-    Service(ServiceName, Binding),
-    Rule { stored: Box<Rule>, bound: Box<Rule> },
 }
 
 /// Returns a new or changed service with the binding that it gets.

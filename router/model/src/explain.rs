@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use crate::admissions::declared_clients;
-use crate::objects::{
-    DETAILS_LABEL, Domain, Endpoint, Explanation, Rule, Selector, Servers, Span, query_name,
-};
+use crate::admissions::{own_project, within_project};
+use crate::objects::{DETAILS_LABEL, Domain, Endpoint, Explanation, Rule, Selector, Servers, Span};
 use crate::outside::{Outside, has_rule_for_name, may_look_up_all, named_addresses};
 use crate::reach::{
     Closed, Open, Reach, Traffic, closed_by, is_never_routed, reach_with, to_container,
@@ -15,7 +14,6 @@ use crate::reach::{
 use crate::routing::Routing;
 use crate::rule_advice::{
     Objection, allowing, for_all_namesakes, in_common_project, objection, selector_of,
-    within_project,
 };
 use crate::shared_names::SharedName;
 use crate::view::View;
@@ -215,30 +213,6 @@ fn server_name(question: &Rule) -> Option<&str> {
         [Selector::Name(name), other] if other.project().is_some() => Some(name.as_str()),
         _ => None,
     }
-}
-
-/// Returns the client's Compose project if the destination is one of that project's bare names.
-pub fn own_project<'a>(view: &View, client: &'a Endpoint, to: &Selector) -> Option<&'a str> {
-    let (Selector::Name(name), Some(project)) = (to, client.project()) else {
-        return None;
-    };
-    let name = name.as_str();
-
-    let files = view
-        .files
-        .iter()
-        .filter(|(_, file)| file.project == project);
-    let mut defined = files.flat_map(|(_, file)| &file.services);
-    let parts = view
-        .projects
-        .iter()
-        .filter(|(_, part)| part.project == project);
-    let mut created = parts.flat_map(|(_, part)| &part.services);
-    let mut running = view.containers_of(to).into_iter();
-    let is_own = running.any(|e| e.project() == Some(project) && e.has_name(name))
-        || created.any(|service| query_name(&service.name) == name)
-        || defined.any(|service| query_name(&service.name) == name);
-    is_own.then_some(project)
 }
 
 /// Returns the reason why the attempt is allowed, or the endpoint that is refused.

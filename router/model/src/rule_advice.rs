@@ -5,11 +5,12 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use crate::NodeName;
+use crate::admissions::within_project;
 use crate::binding::{applications, is_defined};
 use crate::claims;
 use crate::objects::{
     Binding, BoundName, Domain, Endpoint, Guest, MAX_LABEL_PART, OpenPort, POD_NAMESPACE_LABEL,
-    PROJECT_LABEL, Role, Rule, Selector, Servers, Service, Span, default_network,
+    Role, Rule, Selector, Servers, Service, Span, default_network,
 };
 use crate::outside::named_addresses;
 use crate::reach::{Traffic, behind_host, is_never_routed};
@@ -363,16 +364,6 @@ pub(crate) fn in_common_project(view: &View, selector: Selector) -> Selector {
 pub(crate) fn common_project<'a>(containers: &[&'a Endpoint]) -> Option<&'a str> {
     let first = containers.first()?.project();
     first.filter(|_| containers.iter().all(|one| one.project() == first))
-}
-
-/// Adds the Compose project as a condition, because another project may get the same name later.
-pub(crate) fn within_project(selector: Selector, project: Option<&str>) -> Selector {
-    let Some(project) = project else {
-        return selector;
-    };
-    format!("{selector},{PROJECT_LABEL}={project}")
-        .parse()
-        .unwrap_or(selector)
 }
 
 fn pod_selector(pod: &Endpoint) -> Option<Selector> {

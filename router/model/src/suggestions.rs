@@ -1,9 +1,10 @@
 //! Converts recorded rules between bare names and names such as `shop/web`. 0.6.0 records the
 //! project only while the name also selects containers outside of it.
 
+use crate::admissions::within_project;
 use crate::binding::{applications, is_defined};
 use crate::objects::{Binding, Rule, Selector, UnmatchedRow};
-use crate::rule_advice::{common_project, within_project};
+use crate::rule_advice::common_project;
 use crate::shared_names::SharedName;
 use crate::view::View;
 

@@ -18,8 +18,9 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use crate::binding::NewBinding;
+use crate::ServiceName;
 use crate::carrier::{Carrier, VxlanPeer, VxlanView, Why};
+use crate::objects::Binding;
 use crate::objects::{ClosedPorts, PolicyMode, services_of_containers, unrecorded_services};
 use crate::objects::{Endpoint, Liveness, ManualName, Member, NetworkView, Rule, Service};
 use crate::objects::{
@@ -194,6 +195,13 @@ pub fn node_name(view: &View, id: &NodeId) -> NodeName {
         Some(member) => member.name.clone(),
         None => NodeName::parse(&id.short()).expect("base32 in lower case is a label"),
     }
+}
+
+/// An unbound name that an application has got.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NewBinding {
+    Service(ServiceName, Binding),
+    Rule { stored: Box<Rule>, bound: Box<Rule> },
 }
 
 impl View {

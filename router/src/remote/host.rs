@@ -397,6 +397,8 @@ impl Diagnosis {
         struct DoctorWarning {
             code: String,
             text: String,
+            #[serde(default)]
+            fields: BTreeMap<String, String>,
         }
 
         let Ok(Printed {
@@ -411,15 +413,22 @@ impl Diagnosis {
                 addresses: Vec::new(),
             };
         };
-        // A closed port may be intended, but not if a new version closes it.
-        findings.extend(
-            notes
-                .into_iter()
-                .filter(|note| note.code == "published-port-dropped"),
-        );
-        let findings = findings.into_iter().map(|found| (found.code, found.text));
+        // A closed port may be intended, but not if another version closes it. For IPv6, 0.7.0 has
+        // this note about incoming traffic too.
+        let is_closure = |note: &DoctorWarning| {
+            note.code == "published-port-dropped"
+                && note.fields.get("is_v6").is_some_and(|is| is == "false")
+        };
+        findings.extend(notes.into_iter().filter(is_closure));
+
+        let mut by_code = DoctorWarnings::new();
+        for DoctorWarning { code, text, .. } in findings {
+            let all = by_code.entry(code).or_default();
+            all.extend((!all.is_empty()).then_some('\n'));
+            all.push_str(&text);
+        }
         Self {
-            findings: findings.collect(),
+            findings: by_code,
             addresses,
         }
     }

@@ -15,7 +15,6 @@ use crate::store::Batch;
 use crate::sync::Past;
 use crate::token::Token;
 use crate::vm::VmGeneration;
-use weft_model::binding::NewBinding;
 use weft_model::carrier::EspState;
 use weft_model::control::TokenRequest;
 use weft_model::in_use::InUse;
@@ -26,6 +25,7 @@ use weft_model::objects::{
 };
 use weft_model::path::Path;
 use weft_model::underlay::{HostName, UnderlayAddr};
+use weft_model::view::NewBinding;
 use weft_model::warning::ClusterWarning;
 use weft_model::{
     EndpointId, EndpointName, ErrorKind, NetworkName, NodeId, NodeName, PeerNumber, ServiceName,

@@ -101,6 +101,10 @@ impl ExceptionStore {
             self.change(|all| {
                 all.is_due |= is_booting;
                 all.grant(view, &*firewall);
+                // A container that was absent is served a moment before it is recognized.
+                if !is_booting && all.absent.is_empty() && firewall.filters_input() {
+                    all.settle(view);
+                }
                 if has_new_rules {
                     all.end_denied(&*firewall);
                 }

@@ -145,7 +145,9 @@ impl Publisher {
                 Some(best) if best.ready => {}
                 Some(best) => return Ok(best),
                 None => {
-                    let text = format!("nothing publishes port {part}; see: weft port ls");
+                    let text = format!(
+                        "nothing publishes port {part} for outside clients; see: weft port ls"
+                    );
                     return Ok(Readiness::no("port-unpublished", text));
                 }
             }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use weft_dns::zone::{Project, Reason, Resolution, Target};
 use weft_host::address_owner::{endpoint_at, host_endpoint, service_at};
-use weft_model::explain::{Attempt, Facts, own_project};
+use weft_model::admissions::own_project;
+use weft_model::explain::{Attempt, Facts};
 use weft_model::objects::{
     Domain, Endpoint, Liveness, Member, QualifiedName, Role, Selector, Service,
 };

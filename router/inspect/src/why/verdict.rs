@@ -25,7 +25,7 @@ pub(super) fn note_stand_in(why: &mut Why, client: IpAddr) {
         .any(|step| step.step == Stage::Probe.name())
     {
         why.text += &format!(
-            "; another host made the test, so how firewalls treat {client} is unknown: run weft \
+            "; a host of the cluster made the test, so how firewalls treat {client} is unknown: run weft \
              doctor on the host with the port"
         );
     }

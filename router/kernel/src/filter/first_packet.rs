@@ -18,9 +18,7 @@
 //! `dup` sets IPv4's flag "don't fragment" on an unfragmented copy, and newer kernels let no rule clear it.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use weft_model::layout::{ADMITTED, LOOP_VETH};
 use weft_model::nftables::{Family, Policy, SetKind, Table};
 use weft_model::rules;
@@ -29,46 +27,10 @@ use weft_model::view::View;
 use super::bridges::device_set;
 use super::host::{Guard, device_key};
 use crate::firewall::needs::{Forwarded, Input};
+use crate::gateway::Gateway;
 
 const PENDING: u32 = 0x7700_0010;
 const COPY: u32 = 0x7700_0020;
-
-/// Addresses of the gateways, which never appear in a packet. They are reserved (RFC 1112 §4), and
-/// for discarded traffic (RFC 6666).
-const GATEWAYS4: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(254, 0, 0, 0), 8);
-const GATEWAYS6: Ipv6Net = Ipv6Net::new_assert(Ipv6Addr::new(0x100, 0, 0, 0, 0x77, 0, 0, 0), 96);
-
-/// The gateway for the copies of one device's packets, by the device's index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Gateway(pub(crate) u32);
-
-impl Gateway {
-    /// Returns `None` for an index that has no address.
-    pub(crate) fn of(index: u32) -> Option<Self> {
-        (index <= GATEWAYS4.hostmask().to_bits()).then_some(Self(index))
-    }
-
-    pub(crate) fn address(self, is_v6: bool) -> IpAddr {
-        match is_v6 {
-            false => Ipv4Addr::from_bits(GATEWAYS4.addr().to_bits() | self.0).into(),
-            true => Ipv6Addr::from_bits(GATEWAYS6.addr().to_bits() | u128::from(self.0)).into(),
-        }
-    }
-
-    /// Returns the network of all gateways.
-    pub(crate) fn network(is_v6: bool) -> IpNet {
-        match is_v6 {
-            false => GATEWAYS4.into(),
-            true => GATEWAYS6.into(),
-        }
-    }
-
-    /// Its last four bytes are the index.
-    pub(crate) fn mac(self) -> [u8; 6] {
-        let [a, b, c, d] = self.0.to_be_bytes();
-        [0x02, 0x79, a, b, c, d]
-    }
-}
 
 /// Adds the chain to which the balancer sends a first packet that is not admitted yet. Packets that
 /// return from it are translated.
@@ -120,6 +82,15 @@ pub(super) fn judge(table: &mut Table, view: &View, guard: &Guard) {
         "dnat ip6 to ip6 daddr",
     ];
     table.chain("base_pending", rules);
+
+    // A copy must stay on the host even if its route is missing.
+    let rules = rules!["meta priority {COPY:#x} oifname != \"{LOOP_VETH}\" counter drop"];
+    table.base_chain(
+        "base_copies",
+        "filter hook output priority raw",
+        Policy::Accept,
+        rules,
+    );
 }
 
 fn rule(port: &Forwarded) -> String {
@@ -134,12 +105,6 @@ fn rule(port: &Forwarded) -> String {
     };
     let ports = port.published;
     format!("{to} {} dport {} {verdict}", ports.proto, ports.numbers())
-}
-
-/// Returns the rule for outgoing packets that keeps copies on the host if their route is missing.
-pub(super) fn stray_copies(guard: &Guard) -> Option<String> {
-    let rule = format!("meta priority {COPY:#x} oifname != \"{LOOP_VETH}\" counter drop");
-    (!guard.judged.is_empty()).then_some(rule)
 }
 
 /// Returns the table `ip weft` or `ip6 weft`. The family `inet` has no `dup`. `devices` are those at

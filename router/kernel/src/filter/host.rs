@@ -109,7 +109,6 @@ pub fn host_filter(view: &View, local: &LocalFacts, guard: &Guard) -> Table {
     let near = near();
     let rules = rules![
         vxlan_sent,
-        first_packet::stray_copies(guard),
         "ip daddr {range} oifname != {near} jump base_to_cluster",
         "ip6 daddr {range6} oifname != {near} counter drop",
     ];

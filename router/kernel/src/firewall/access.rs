@@ -38,7 +38,7 @@ impl Firewall {
     }
 
     /// Whether any rule for incoming traffic may exist.
-    pub(crate) fn filters_input(&self) -> bool {
+    pub fn filters_input(&self) -> bool {
         let has_rules = |table: &Table| {
             let mut bases = table.bases(Hook::Input);
             bases.any(|base| {

@@ -12,8 +12,8 @@ use weft_model::view::View;
 use weft_model::{Proto, claims};
 
 use super::{METRIC_FALLBACK, METRIC_ROUTE, plain_route};
-use crate::filter::first_packet::Gateway;
 use crate::firewall::needs::{Forwarded, Needs};
+use crate::gateway::Gateway;
 use crate::state::{Family, Kernel, MAIN_TABLE, Route, RouteKey, Rule, RuleAction, Selector, Via};
 
 /// Wanted state of the host's namespace.

@@ -277,7 +277,7 @@ mod tests {
     fn a_record_gets_no_unselected_label_and_no_port_from_an_image() {
         let labels = record(crowded(), &["weft.publish", "a7"]).labels;
         let expected = ["a7", ALLOW_FROM_LABEL, CHECK_LABEL, DETAILS_LABEL];
-        assert_eq!(Vec::from_iter(labels.keys()), expected);
+        assert_eq!(labels.keys().collect::<Vec<_>>(), expected);
     }
 
     #[test]

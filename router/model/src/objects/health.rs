@@ -221,7 +221,7 @@ mod tests {
         let text = "api=failing@7:status 503;no;db=failing@8:no;web=failing@9";
         let health = Health::read(text);
         let declined = health.services.values().map(|one| one.result.has_declined);
-        assert_eq!(Vec::from_iter(declined), [true, false, false]);
+        assert_eq!(declined.collect::<Vec<_>>(), [true, false, false]);
         assert_eq!(health.label(true).as_deref(), Some(text));
         let short = "api=failing@7;no;db=failing@8;web=failing@9";
         assert_eq!(health.label(false).as_deref(), Some(short));

@@ -74,6 +74,10 @@ pub struct Exceptions {
     pub is_due: bool,
     /// Containers that were stopped or unreachable at the upgrade. Their ports show when they return.
     pub absent: BTreeSet<EndpointId>,
+    /// The ports that this release has served last. If the previous one runs for a while, as in a
+    /// failed attempt to go back, they get no new exceptions.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub examined: BTreeSet<Place>,
 }
 
 impl Exceptions {
@@ -124,12 +128,20 @@ impl Exceptions {
             .retain(|id| known.contains(id) && !examined.contains(id));
     }
 
+    /// Records the ports about which the firewall and the present exceptions decide.
+    pub fn settle(&mut self, view: &View) {
+        self.examined = claims(view)
+            .iter()
+            .map(|claim| claim.place.into())
+            .collect();
+    }
+
     fn add(&mut self, claim: &Claim<'_>, firewall: &impl Defaults) {
-        if claim.by.is_host_port_of_pod() {
+        let place = Place::from(claim.place);
+        if claim.by.is_host_port_of_pod() || self.examined.contains(&place) {
             return;
         }
 
-        let place = Place::from(claim.place);
         let known = self.granted.iter().filter_map(|e| e.part_of(place, claim));
         let known: Vec<Span> = known.collect();
         for closed in firewall.closed_by_default(place) {

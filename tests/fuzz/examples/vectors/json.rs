@@ -126,11 +126,13 @@ fn ports() -> Vec<HostRow> {
         public: true,
         nat: false,
         only_at: vec![address],
+        firewall: None,
     });
     let closed = PortState::Closed(Closure {
         code: "program".to_owned(),
         reason: "nginx (pid 812)".to_owned(),
         at: Some(address),
+        firewall: None,
     });
     let row = |state| HostRow {
         publication: Publication {

@@ -26,9 +26,12 @@ pub(super) fn token(data: &[u8]) -> Seen {
     let Some((mark, rest)) = data.split_first() else {
         return Seen::Refused;
     };
-    let text = match mark & 1 {
-        0 => String::from_utf8_lossy(rest).into_owned(),
-        _ => token_text(&signed(rest), &SCENE.secret),
+    let whole = SCENE.token.text();
+    let proof = whole.rfind('.').map_or("", |at| &whole[at..]);
+    let text = match mark & 3 {
+        0 | 2 => String::from_utf8_lossy(rest).into_owned(),
+        1 => token_text(&signed(rest), &SCENE.secret),
+        _ => token_text(&signed(rest), &SCENE.secret) + proof,
     };
     let Ok(token) = Token::parse(&text) else {
         return Seen::Refused;
@@ -59,7 +62,7 @@ pub(super) fn token_seeds() -> Vec<Vec<u8>> {
     vec![
         marked(0, text.as_bytes()),
         marked(0, format!(" {head}\r\n{tail}\n").as_bytes()),
-        marked(1, &wire::encode(SCENE.token.body())),
+        marked(3, &wire::encode(SCENE.token.body())),
     ]
 }
 

@@ -59,9 +59,10 @@ fn exported_file_rebuilds_the_cluster_and_prunes_only_on_request() {
     };
     assert_eq!(settings(&new), settings(&old));
 
-    let _web = new.serve("web", &[]);
     let _shop = new.serve_with("shop", &["-p", "7000:80"]);
     assert_eq!(export(&new), file);
+    let _web = new.serve("web", &[]);
+    assert!(export(&new).contains("web@default"));
 
     let swapped = "[services.web]\npublish = '90:80'\n[services.all]\npublish = '8080:80'\n[names]";
     assert_eq!(

@@ -37,6 +37,8 @@ fn contains(actual: &Value, frozen: &Value, ignored: &[&str]) -> bool {
             .iter()
             .filter(|(field, _)| !ignored.contains(&field.as_str()))
             .all(|(field, frozen)| contains(&actual[field], frozen, ignored)),
+        // The bare name of an existing rule means all applications.
+        (Value::String(text), Value::String(frozen)) => text.trim_start_matches("*/") == frozen,
         _ => actual == frozen,
     }
 }

@@ -476,7 +476,11 @@ fn a_published_udp_port_names_its_limit_of_clients() {
     s.lab.wait("a new client replaces an idle one", 10, || {
         host.tool(&["ask", "udp", &to, "--wait", "1"]).is_ok()
     });
-    s.hosts[1].weft(&["why", "h1", &format!("{to}/udp")]).ok();
+    s.lab.wait("the port is no longer full", 20, || {
+        s.hosts[1]
+            .weft(&["why", "h1", &format!("{to}/udp")])
+            .is_ok()
+    });
 }
 
 #[test]

@@ -28,10 +28,10 @@ use crate::node::removal::Cause;
 use crate::node::removal::theft::after_theft;
 use crate::node::space::NoAddress;
 use crate::token::Token;
-use weft_model::binding::NewBinding;
 use weft_model::objects::{
     Endpoint, Health, Kind, Network, Object, Service, ServiceSpec, endpoint_key, label_key,
 };
+use weft_model::view::NewBinding;
 use weft_model::{EndpointId, Label, NodeId, Now};
 
 impl Cluster {

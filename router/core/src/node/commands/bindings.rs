@@ -3,8 +3,8 @@
 use crate::catalog::Written;
 use crate::node::replica::Replica;
 use weft_model::WallMicros;
-use weft_model::binding::NewBinding;
 use weft_model::objects::{Binding, Kind, Object, WriteError, label_key};
+use weft_model::view::NewBinding;
 
 /// Returns whether this node has written the binding's object last.
 pub(in crate::node) fn is_own(binding: &NewBinding, replica: &Replica) -> bool {

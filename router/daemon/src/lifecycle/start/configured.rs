@@ -1,5 +1,6 @@
 //! Last phases: sets up interfaces, routes, rules and names, and then opens the control socket.
 
+use std::net::IpAddr;
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -32,6 +33,7 @@ use weft_inspect::events::EventLog;
 use weft_kubernetes::{Controller, saved};
 use weft_life::Attachments;
 use weft_model::control::SOCKET;
+use weft_model::host::Publishing;
 use weft_model::isolation::Isolation;
 use weft_model::objects::{EPHEMERAL_LABEL, EndpointKind, Liveness, default_network};
 use weft_model::view::{View, node_name};
@@ -157,19 +159,7 @@ impl Joined {
         let ports = tokio::sync::Mutex::new(ports);
         let runtime_ports = RuntimePorts::of(&view, &attachments);
         let publishing = PortServer::launch(&ports, &view, &runtime_ports).await;
-        kernel.change(|inputs| {
-            inputs.publishing = publishing;
-            inputs.container_connections =
-                machine_size::container_connections(config.container_connections);
-            inputs.host_addrs = addresses(host);
-            inputs.kube_proxy = config.options.kube_proxy;
-            inputs.host_ports.clone_from(&config.allow_host);
-            inputs.resolvers = names.upstreams.addrs();
-        });
-        kernel
-            .apply()
-            .await
-            .map_err(|error| anyhow!("can't set up the kernel: {error}"))?;
+        first_pass(&kernel, context, publishing, names.upstreams.addrs()).await?;
 
         let (name_server, name_sockets) = match name_server {
             Some(serving) => serving,
@@ -344,6 +334,28 @@ fn setup(config: &UpConfig, facts: &Facts, vxlan_warning: Option<DaemonWarning>)
         requested: config.requested.clone(),
         settings: settings::in_force(config, &settings::variables().unwrap_or_default(), &words),
     }
+}
+
+async fn first_pass(
+    kernel: &Kernel,
+    context: &Context<'_>,
+    publishing: Publishing,
+    resolvers: Vec<IpAddr>,
+) -> Result<()> {
+    let Context { config, host, .. } = context;
+    kernel.change(|inputs| {
+        inputs.publishing = publishing;
+        inputs.container_connections =
+            machine_size::container_connections(config.container_connections);
+        inputs.host_addrs = addresses(host);
+        inputs.kube_proxy = config.options.kube_proxy;
+        inputs.host_ports.clone_from(&config.allow_host);
+        inputs.resolvers = resolvers;
+    });
+    kernel
+        .apply()
+        .await
+        .map_err(|error| anyhow!("can't set up the kernel: {error}"))
 }
 
 /// Brings attachments, names in containers and published ports up to date.

@@ -15,7 +15,7 @@ fn firewall(rules: &str) -> Firewall {
         tables: [table("ACCEPT", rules)].into(),
         devices: uplink().into(),
         needs: publishing("10.47.0.2"),
-        unreadable: Vec::new(),
+        ..Firewall::default()
     }
 }
 
@@ -49,12 +49,12 @@ fn a_verdict_is_certain_or_unknown() {
 }
 
 #[test]
-fn an_exception_shows_only_where_it_has_an_effect() {
-    for (rules, expected) in [("INPUT -j DROP", Some(Exception)), (ONLY_LOCAL, None)] {
+fn an_exception_always_shows_because_it_also_voids_bans() {
+    for rules in ["INPUT -j DROP", ONLY_LOCAL] {
         let mut firewall = firewall(rules);
         firewall.needs.published[0].input = Input::Excepted;
         let found = firewall.of_published(&BootFiles::default(), true);
-        assert_eq!(found.first().map(|one| one.verdict.main()), expected);
+        assert_eq!(found.first().map(|one| one.verdict.main()), Some(Exception));
     }
 }
 
@@ -72,7 +72,7 @@ fn advice_covers_the_closed_part_of_a_range() {
 
 #[test]
 fn only_a_default_leads_to_an_exception_and_only_a_rule_for_the_port_ends_it() {
-    let numbers = |all: Vec<Span>| Vec::from_iter(all.iter().map(Span::numbers)).join(" ");
+    let numbers = |all: Vec<Span>| all.iter().map(Span::numbers).collect::<Vec<_>>().join(" ");
     for (rules, by_default, denied) in [
         ("INPUT -j DROP", "8080-8082", ""),
         (
@@ -130,7 +130,7 @@ fn copies_get_a_rule_before_all_others_only_if_one_can_drop_them() {
 #[test]
 fn only_an_engine_s_own_bridges_count_as_containers() {
     let names = "eth0 br-lan br-1f2e3d4c5b6a podman1 shop lxcbr0";
-    let names = Vec::from_iter(names.split(' ').map(str::to_owned));
+    let names: Vec<String> = names.split(' ').map(str::to_owned).collect();
     let rules = "FORWARD -o shop -j DOCKER; DOCKER ! -i eth0 -o eth0 -j DROP; \
                  DOCKER-USER -o lxcbr0 -j DROP";
     let found = Bridges::of(&names, &named_by_docker(&[table("DROP", rules)]), &uplink());

@@ -9,7 +9,8 @@ use weft_model::layout::{DEVICE_MTU, HOST_VETH, LOOP_VETH, LOOP_VETH_FAR, NFT_TA
 
 use crate::error::{Doing, Result};
 use crate::filter::Guard;
-use crate::filter::first_packet::{Gateway, copying};
+use crate::filter::first_packet::copying;
+use crate::gateway::Gateway;
 use crate::linux::machine::host::{Host, other_rules};
 use crate::linux::machine::host_veth::set_up_host_veth;
 use crate::linux::namespace::apply::Namespace;

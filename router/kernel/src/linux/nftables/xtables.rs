@@ -47,8 +47,8 @@ pub(super) fn add_match(rule: &mut Rule, data: &[u8]) {
         ("addrtype", 1) => xt_addrtype(info),
         ("rt", _) => Some(vec![Expression::never()]),
         ("conntrack", CONNTRACK_REVISION) => xt_conntrack(info),
-        ("tcp", _) => xt_tcp(info).map(|ports| vec![ports]),
-        ("udp", _) => xt_port_range(info, 8).map(|ports| vec![ports]),
+        ("tcp", _) => xt_tcp(info),
+        ("udp", _) => xt_port_range(info, 8),
         ("multiport", _) => xt_multiport(info).map(|ports| vec![ports]),
         // `IPSET_INV_MATCH` in `struct xt_set_info`.
         ("set", 1..) if info.get(3).is_some_and(|flags| flags & 1 != 0) => {
@@ -107,7 +107,7 @@ fn xt_conntrack(info: &[u8]) -> Option<Vec<Expression>> {
 
 /// Parses `struct xt_tcp`. Returns `None` if it requires a TCP option, or flags that the first
 /// packet of a connection does not have.
-fn xt_tcp(info: &[u8]) -> Option<Expression> {
+fn xt_tcp(info: &[u8]) -> Option<Vec<Expression>> {
     let [option, mask, flags] = bytes_at(info, 8)?;
     if option != 0 || SYN & mask != flags {
         return None;
@@ -116,22 +116,20 @@ fn xt_tcp(info: &[u8]) -> Option<Expression> {
 }
 
 /// Parses `struct xt_tcp` or `xt_udp`, whose flags for negation are at `inverted_at`. Returns
-/// `None` if it restricts the source port, or negates anything but the destination port.
-fn xt_port_range(info: &[u8], inverted_at: usize) -> Option<Expression> {
+/// `None` if it negates anything but the destination port.
+fn xt_port_range(info: &[u8], inverted_at: usize) -> Option<Vec<Expression>> {
     const INVERTED_DESTINATION: u8 = 2;
 
     let inverted = *info.get(inverted_at)?;
     let source = (u16_at(info, 0)?, u16_at(info, 2)?);
-    if source != (0, u16::MAX) || inverted & !INVERTED_DESTINATION != 0 {
+    if inverted & !INVERTED_DESTINATION != 0 {
         return None;
     }
 
     let destination = (u16_at(info, 4)?, u16_at(info, 6)?);
-    Some(Expression::ports(
-        Field::Port,
-        &[destination],
-        inverted != 0,
-    ))
+    let ports = Expression::ports(Field::Port, &[destination], inverted != 0);
+    let of_source = (source != (0, u16::MAX)).then_some(Expression::Unknown);
+    Some([ports].into_iter().chain(of_source).collect())
 }
 
 /// Parses `struct xt_multiport_v1`. Returns `None` if it concerns source ports.

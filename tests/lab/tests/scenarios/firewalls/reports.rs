@@ -25,8 +25,8 @@ fn commands_name_a_closed_port_and_the_command_that_opens_it() {
         "in the firewall of h2, port 8080/tcp is closed; to open it for all clients, run there: ";
     let created = h1.weft(&words("service create web --port 80 --publish 8080:80"));
     let (_, command) = created.stderr.split_once(note).expect(&created.stderr);
-    let run = h1.weft(&words("run --drain 0s -p 9090:80 -- true"));
-    assert!(run.stderr.contains("h2, port 9090/tcp is closed"), "{run}");
+    let run = h1.weft(&words("run --drain 0s -p 9090:80/udp -- true"));
+    assert!(run.stderr.contains("h2, port 9090/udp is closed;"), "{run}");
 
     lists(&lab, &h1, "not on h2: the firewall");
     let doctor = h2.weft(&["doctor"]).ok();

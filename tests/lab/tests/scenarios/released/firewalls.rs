@@ -90,6 +90,11 @@ fn ports_that_were_open_past_a_default_stay_open_for_their_application() {
 
     h1.paste("weft port exception rm 8080; weft port exception keep 8081; weft restart")
         .ok();
+    // A short return to the previous release opens nothing.
+    h1.install(PREVIOUS);
+    h1.weft(&["restart"]).ok();
+    upgrade(h1);
+    assert_eq!(server(&stranger, "tcp", &at(8083)), "");
     assert_eq!(warning(h1, "port-exception"), None);
     leads_to(&lab, &stranger, &at(8081), "stopped");
 }
