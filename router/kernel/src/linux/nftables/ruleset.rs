@@ -121,6 +121,7 @@ fn rule(attributes_of_rule: &[u8]) -> Option<Rule> {
         expressions: Vec::new(),
     };
 
+    let mut has_both_ports = false;
     for (_, expression) in attributes(list) {
         let name = attribute(expression, NFTA_EXPR_NAME)
             .map(text)
@@ -130,6 +131,22 @@ fn rule(attributes_of_rule: &[u8]) -> Option<Rule> {
             "match" => xtables::add_match(&mut rule, data),
             name => rule.expressions.extend(parse_expression(name, data)),
         }
+
+        // One comparison covers source and destination port, as in ufw's rule for DHCP.
+        if has_both_ports
+            && let Some(Expression::Compare {
+                is: Comparison::Equal,
+                value,
+                ..
+            }) = rule.expressions.last()
+            && let [_, _, high, low] = value[..]
+        {
+            let port = u16::from_be_bytes([high, low]);
+            rule.expressions
+                .push(Expression::ports(Field::Port, &[(port, port)], false));
+        }
+        has_both_ports = name == "payload"
+            && [2, 3, 4].map(|kind| number(data, kind)) == [TRANSPORT_HEADER, 0, 4].map(Some);
     }
     Some(rule)
 }
