@@ -48,6 +48,13 @@ pub fn is_requested(service: &Service) -> bool {
     service.source["deploy"]["update_config"]["order"] == "start-first"
 }
 
+/// Whether the name of a service resolves to a virtual IP. With `start-first`, each update changes
+/// the container's address, which a client that resolves the name only once would miss.
+pub fn has_vip(service: &Service) -> bool {
+    let mode = service.source["deploy"]["endpoint_mode"].as_str();
+    mode.map_or_else(|| is_requested(service), |mode| mode == "vip")
+}
+
 /// Returns how long a new container without a check or a port must run.
 pub fn monitor(service: &Service) -> Duration {
     let text = service.source["deploy"]["update_config"]["monitor"].as_str();
@@ -162,6 +169,21 @@ mod tests {
             json!({"volumes": volume, "labels": {SHARE_MOUNTS_LABEL: "true"}}),
         ] {
             assert_eq!(order_with(service, &old), Order::StartFirst);
+        }
+    }
+
+    #[test]
+    fn start_first_implies_a_virtual_ip_unless_the_file_says_dnsrr() {
+        for (mode, order, wanted) in [
+            (None, "start-first", true),
+            (Some("dnsrr"), "start-first", false),
+            (None, "stop-first", false),
+            (Some("vip"), "stop-first", true),
+        ] {
+            let deploy = json!({"endpoint_mode": mode, "update_config": {"order": order}});
+            let file = json!({"services": {"web": {"deploy": deploy}}});
+            let model = Model::parse(file.to_string().as_bytes()).unwrap();
+            assert_eq!(has_vip(&model.services["web"]), wanted, "{mode:?} {order}");
         }
     }
 

@@ -1,10 +1,11 @@
-//! Keeps a virtual IP for each network of the services with `deploy.endpoint_mode: vip`.
+//! Keeps a virtual IP for each network of the services with `endpoint_mode: vip` or `start-first`.
 
 use std::collections::BTreeSet;
 
 use anyhow::Result;
 use weft_client::{Client, ClientError, routes};
 use weft_compose::model::Model;
+use weft_compose::start_first::has_vip;
 use weft_model::command;
 use weft_model::compose::{EngineState, ProjectState, ProjectVips};
 use weft_model::objects::{ProjectVip, ServiceSpec, ServiceState, query_name};
@@ -21,7 +22,7 @@ fn remove(client: &Client, spec: &ServiceSpec) -> Result<(), ClientError> {
 /// The project's networks must exist.
 pub(super) fn reconcile(client: &Client, model: &Model, here: &[&String]) -> Result<()> {
     let services = model.services.iter();
-    let services = services.filter(|(_, one)| one.source["deploy"]["endpoint_mode"] == "vip");
+    let services = services.filter(|(_, one)| has_vip(one));
     let names: Vec<&String> = services.map(|(name, _)| name).collect();
     let known = read(client, &model.name).map_err(|error| client.with_remedy(error))?;
 
@@ -119,7 +120,7 @@ pub(super) fn uneven_replicas(
         let has_no_mode = model
             .services
             .get(*name)
-            .is_some_and(|one| one.source["deploy"]["endpoint_mode"].is_null());
+            .is_some_and(|one| one.source["deploy"]["endpoint_mode"].is_null() && !has_vip(one));
         has_no_mode && replicas > 1 && !model.is_job(name)
     });
     names.into_iter().map(|name| {
@@ -132,9 +133,7 @@ pub(super) fn uneven_replicas(
 
 fn note_unavailable(names: &[&String], why: &str) {
     for name in names {
-        eprintln!(
-            "weft: note: {name} resolves to its containers despite endpoint_mode: vip, because {why}"
-        );
+        eprintln!("weft: note: {name} gets no virtual IP, because {why}");
     }
 }
 

@@ -100,6 +100,18 @@ fn single_replica_is_replaced_only_by_one_that_serves() {
 }
 
 #[test]
+fn client_that_resolves_the_name_once_reaches_the_new_container() {
+    let engines = two_hosts("updates-resolved");
+    let project = start(
+        &engines,
+        "\n          proxy: { image: server, command: proxy }",
+    );
+    let address = super::vips::resolve(&project, "proxy", "web");
+    project.run("VERSION=v2 weft compose up -d").ok();
+    assert_eq!(project.finds("proxy", &address), "v2");
+}
+
+#[test]
 fn same_command_completes_an_interrupted_update() {
     let engines = two_hosts("updates-again");
     let project = start(&engines, "");
