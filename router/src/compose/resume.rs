@@ -9,6 +9,7 @@ use weft_compose::dependencies::awaited;
 use weft_compose::rows::{local_row, rows_of};
 
 use super::ComposeArgs;
+use super::docker;
 use super::elsewhere::warn_of_second_singles;
 use super::list::project_state;
 use super::program::Compose;
@@ -64,8 +65,18 @@ pub(super) fn resume(
             continue;
         }
         waiter.wait(awaited(&model, &[name]))?;
-        // Unlike `start`, this can leave out the dependencies. Unlike `up`, it changes no container.
-        if let Some(code) = compose.prepare(&["restart", "--no-deps", name])? {
+        // Unlike `start`, `up` can leave out the dependencies. These flags keep the containers.
+        let count = docker::containers(&model.name, name)?.len();
+        let scale = format!("--scale={name}={count}");
+        let up = [
+            "up",
+            "--detach",
+            "--no-deps",
+            "--no-recreate",
+            "--no-build",
+            "--pull=never",
+        ];
+        if let Some(code) = compose.prepare(&[&up[..], &[&scale, name]].concat())? {
             return Ok(Some(code));
         }
     }

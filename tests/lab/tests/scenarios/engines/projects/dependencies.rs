@@ -91,3 +91,22 @@ fn dependencies_on_another_host_count_as_on_one_host() {
     };
     assert_eq!(running(two, piped), running(reference, &plain));
 }
+
+#[test]
+fn start_beside_another_host_gives_containers_their_files() {
+    let engines = two_hosts("project-start");
+    let file = "services:
+  db: { image: server, command: db }
+  web: { image: server, command: web, depends_on: [db], secrets: [key], configs: [greeting] }
+secrets: { key: { environment: KEY } }
+configs: { greeting: { content: hello } }";
+    let [one, two] = &Project::on_both(&engines, "shop", file);
+    one.run("KEY=k weft compose up -d db").ok();
+    two.run("KEY=k weft compose create --scale web=2 web").ok();
+    let ids = two.run("docker ps -aq").ok();
+
+    two.run("KEY=k weft compose start").ok();
+    assert_eq!(two.run("docker ps -q").ok(), ids);
+    let files = two.run("docker exec shop-web-2 cat /run/secrets/key /greeting");
+    assert_eq!(files.ok(), "khello");
+}
