@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `arguments.rs`, `model.rs` | Compose's command line, and the project as Compose understands it |
 //! | `networks.rs`, `services.rs` | what the project needs, and what can't span hosts |
-//! | `keys.rs` | keys of the file that have no effect |
+//! | `keys.rs`, `templates.rs` | keys and templates of the file that have no effect |
 //! | `findings.rs`, `renumber.rs`, `override_file.rs` | the report, with an override file that would work |
 //! | `plan.rs`, `constraints.rs`, `definitions.rs`, `storage.rs` | which services start here, and what the user must know |
 //! | `dependencies.rs`, `verdict.rs` | which services on other hosts to wait for, and until when |
@@ -39,5 +39,6 @@ pub mod services;
 pub mod start_first;
 pub mod state;
 pub mod storage;
+mod templates;
 pub mod verdict;
 pub mod warning;

@@ -14,7 +14,7 @@ use crate::keys;
 use crate::model::{Model, Port, Service};
 use crate::networks::{self, Prepared};
 use crate::renumber::Renumbering;
-use crate::start_first;
+use crate::{start_first, templates};
 
 /// Added to a port that can't be published, for the override file: 22 becomes 2222.
 const OTHER_PORT: u16 = 2200;
@@ -63,6 +63,9 @@ pub fn examine(
 
     for (name, service) in &model.services {
         renumber(name, service, &renumberings, &mut findings);
+        if services.contains(&name) {
+            templates::check(name, service, &mut findings);
+        }
         if !service
             .networks
             .keys()

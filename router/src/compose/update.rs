@@ -326,7 +326,18 @@ impl<'a> Update<'a> {
                 .run_command(prepared, words)?
                 .unwrap_or(ExitCode::SUCCESS));
         }
-        Err(self.compose.exec(&prepared.remaining(words)))
+
+        let mut words = prepared.remaining(words);
+        let has_job = self
+            .model
+            .services
+            .keys()
+            .any(|name| self.model.is_job(name));
+        if self.kind == StartKind::Up && self.arguments.is_dry_run() && has_job {
+            // Compose would wait for the end of a job that it has not started.
+            words.insert(1, "--no-start".into());
+        }
+        Err(self.compose.exec(&words))
     }
 
     fn awaits_replicas(&self) -> bool {

@@ -110,3 +110,21 @@ configs: { greeting: { content: hello } }";
     let files = two.run("docker exec shop-web-2 cat /run/secrets/key /greeting");
     assert_eq!(files.ok(), "khello");
 }
+
+#[test]
+fn dry_run_ends_despite_a_job_and_a_template_of_swarm_is_refused() {
+    let engines = two_hosts("project-dry");
+    let file = "services:
+  job: { image: server, entrypoint: 'true' }
+  web:
+    image: server
+    hostname: ${NAME:-web}
+    depends_on: { job: { condition: service_completed_successfully } }";
+    let project = Project::new(&engines.scene.h1, "shop", file);
+    let plan = project.run("timeout 30 weft compose --dry-run up -d").ok();
+    assert!(plan.contains("job") && plan.contains("web"), "{plan}");
+
+    let refused = project.run("NAME='{{.Node.Hostname}}' weft compose up -d");
+    assert!(refused.fails_with(1).contains("only Swarm fills in"));
+    assert_eq!(project.services(), "");
+}
