@@ -8,8 +8,8 @@ use weft_model::objects::ServiceState;
 /// Servers that let the kernel choose a port get one from here on.
 const FIRST_RANDOM_PORT: u16 = 32_768;
 
-/// Returns how many containers of each service must serve before the next host may begin. `named`
-/// are the command's operands.
+/// Returns how many containers of each service must serve after `restart`, before the next host may
+/// begin. `named` are the command's operands.
 pub fn needed_counts<'a>(before: &'a [Replica], named: &[String]) -> BTreeMap<&'a str, usize> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for one in before.iter().filter(|one| one.is_ready) {
@@ -72,7 +72,7 @@ pub fn dropped_port(replica: &Replica, before: &[Replica]) -> Option<u16> {
 }
 
 /// Returns why a container does not serve yet as its service did `before`.
-pub fn lack(replica: Option<&Replica>, before: &[Replica], is_monitored: bool) -> Option<String> {
+pub fn lack(replica: Option<&Replica>, before: &[Replica]) -> Option<String> {
     let Some(replica) = replica else {
         return Some("has not started".to_owned());
     };
@@ -80,15 +80,11 @@ pub fn lack(replica: Option<&Replica>, before: &[Replica], is_monitored: bool) -
 
     // An update can change ports that no service leads to, and some servers choose them at random.
     let closed = &(&were_open & &replica.balanced_ports) - &replica.open_ports;
-    let has_finished = were_open.is_empty() && replica.state == ServiceState::Exited(0);
-    let is_silent = !replica.has_check && replica.open_ports.is_empty();
     let why = match closed.first() {
-        _ if has_finished && !is_monitored => return None,
         Some(port) => return Some(format!("does not listen on port {port}")),
         None if replica.open_ports.is_empty() && !were_open.is_empty() => "listens on no port",
         None if !replica.is_ready && replica.has_check => "has not passed its health check",
         None if !replica.is_ready => "is not ready",
-        None if is_silent && is_monitored => "must keep running for a moment",
         None => return None,
     };
     Some(why.to_owned())
@@ -151,12 +147,10 @@ pub(crate) mod tests {
 
     #[test]
     fn a_successor_needs_the_balanced_ports_that_were_open() {
-        let serves = |before: &[u16], now: &[u16]| {
-            lack(Some(&web("2", now)), &[web("1", before)], false).is_none()
-        };
+        let serves =
+            |before: &[u16], now: &[u16]| lack(Some(&web("2", now)), &[web("1", before)]).is_none();
         assert!(serves(&[80, 41_234], &[80]) && serves(&[8000], &[9000]) && serves(&[], &[]));
         assert!(!serves(&[80, 9090], &[9090]) && !serves(&[8000], &[]));
-        assert!(lack(Some(&web("2", &[])), &[], true).is_some());
 
         let before = [web("1", &[8080, 9090, 41_234])];
         assert_eq!(dropped_port(&web("2", &[9090]), &before), Some(8080));

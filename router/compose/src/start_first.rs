@@ -1,17 +1,12 @@
 //! Decides whether the new container of a service can run beside the old one, as
 //! `deploy.update_config.order: start-first` asks. No I/O.
 
-use std::time::Duration;
-
 use serde_json::Value;
 use weft_model::compose::Replica;
 use weft_model::objects::SHARE_MOUNTS_LABEL;
 
 use crate::findings::Findings;
 use crate::model::{Model, Service};
-
-/// Swarm's default for `monitor`.
-const MONITOR: Duration = Duration::from_secs(5);
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Order {
@@ -53,13 +48,6 @@ pub fn is_requested(service: &Service) -> bool {
 pub fn has_vip(service: &Service) -> bool {
     let mode = service.source["deploy"]["endpoint_mode"].as_str();
     mode.map_or_else(|| is_requested(service), |mode| mode == "vip")
-}
-
-/// Returns how long a new container without a check or a port must run.
-pub fn monitor(service: &Service) -> Duration {
-    let text = service.source["deploy"]["update_config"]["monitor"].as_str();
-    text.and_then(|text| humantime::parse_duration(text).ok())
-        .unwrap_or(MONITOR)
 }
 
 /// `old` are the running containers that the command replaces. With `renews_volumes`, the user

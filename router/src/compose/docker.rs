@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
+use weft_compose::watch::Container;
 use weft_model::objects::{COMPOSE_SERVICE_LABEL, ONE_OFF_LABEL, PROJECT_LABEL};
 
 /// Number of lines that are shown from the log of a container that has failed.
@@ -33,19 +34,20 @@ pub(super) fn containers(project: &str, service: &str) -> Result<Vec<String>> {
     Ok(output(&words)?.lines().map(str::to_owned).collect())
 }
 
-/// Returns why a container will not become ready, or `None` if it still can.
-pub(super) fn failure(id: &str) -> Result<Option<String>> {
-    let format = "--format={{.State.Status}} {{.State.ExitCode}} {{.RestartCount}} \
-        {{if .State.Health}}{{.State.Health.Status}}{{end}}";
-    let state = output(&["container", "inspect", format, id])?;
-    Ok(match state.split_whitespace().collect::<Vec<_>>()[..] {
-        ["exited" | "restarting" | "dead", status, ..] => {
-            Some(format!("has exited with status {status}"))
-        }
-        [_, _, _, "unhealthy"] => Some("is unhealthy".to_owned()),
-        [_, _, restarts, ..] if restarts != "0" => Some("keeps exiting".to_owned()),
-        _ => None,
-    })
+pub(super) fn inspect(ids: &[String]) -> Result<Vec<Container>> {
+    if ids.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let mut words = vec!["container", "inspect"];
+    words.extend(ids.iter().map(String::as_str));
+    serde_json::from_str(&output(&words)?).context("can't read the output of: docker inspect")
+}
+
+/// Waits for the end of a container, and returns its exit status.
+pub(super) fn wait(id: &str) -> Result<i32> {
+    let status = output(&["wait", id])?.trim().parse();
+    status.context("can't read the output of: docker wait")
 }
 
 /// Prints the end of a container's log on standard error.

@@ -1,26 +1,27 @@
 //! Drains this host's containers before a command ends them, and waits until their successors serve.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Result;
 use weft_client::{Client, routes};
 use weft_compose::arguments::Arguments;
-use weft_compose::replicas::{at_risk, dropped_port, lack, needed_counts, to_drain};
+use weft_compose::replicas::{at_risk, dropped_port, needed_counts, to_drain};
+use weft_compose::watch::{Container, Progress};
 use weft_model::compose::{EndingRequest, Replica};
-use weft_model::objects::{Drained, ServiceState};
+use weft_model::objects::Drained;
 
 use super::docker;
 use crate::remote::AWAITS_REPLICAS_VARIABLE;
 use crate::show::warn_if_unconfirmed;
 
-/// A container that has crashed can look like one without ports for this long.
-const EXIT_DELAY: Duration = Duration::from_secs(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a container must serve after `restart`, which does not change its version.
+const RESTART_MONITOR: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time after which the command says what it waits for, and interval for repeating that.
 const PROGRESS_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(15)];
 
-/// A container that has not begun to serve.
+/// A container that does not work.
 #[derive(Debug, thiserror::Error)]
 #[error("{name} {why}")]
 pub(super) struct NotServing {
@@ -30,9 +31,19 @@ pub(super) struct NotServing {
 }
 
 impl NotServing {
-    pub(super) fn show_log(&self) {
+    fn new(container: &Container, why: String) -> Self {
+        Self {
+            id: container.id.clone(),
+            name: container.name().to_owned(),
+            why,
+        }
+    }
+
+    /// Prints the end of the container's log.
+    fn report(self) -> anyhow::Error {
         eprintln!("weft: the last lines in the log of {}:", self.name);
         docker::show_log(&self.id);
+        self.into()
     }
 }
 
@@ -46,7 +57,7 @@ pub(super) struct Replicas<'a> {
     pub(super) before: Vec<Replica>,
 }
 
-/// Whether `weft --on` goes on with the next host when this command ends.
+/// Whether `weft --on` takes the end of this command for the success of its containers.
 pub(super) fn is_awaited() -> bool {
     std::env::var_os(AWAITS_REPLICAS_VARIABLE).is_some()
 }
@@ -144,102 +155,104 @@ impl<'a> Replicas<'a> {
         Ok(())
     }
 
-    /// Waits until each service has as many containers that serve as before, if it still has so
-    /// many, and until all hosts know that.
-    pub(super) fn await_all(&self) -> Result<()> {
-        let counts = needed_counts(&self.before, &self.arguments.operands);
-        if counts.is_empty() {
-            return Ok(());
-        }
-
-        let end = Instant::now() + self.timeout;
-        for (service, count) in counts {
-            let ids = docker::containers(self.project, service)?;
-            if let Some(failed) = self.await_serving(&ids, count.min(ids.len()), end, EXIT_DELAY)? {
-                failed.show_log();
-                return Err(failed.into());
-            }
-        }
+    /// Waits until all hosts know the state of this host's containers.
+    pub(super) fn announce(&self) -> Result<()> {
         self.request_drain(BTreeMap::new())
     }
 
-    /// Waits until `needed` of these containers of one service serve. One that has neither a check
-    /// nor a port must also run for the time `monitor`. Returns a container that keeps them from it.
+    /// Waits until each service has as many containers that serve as before, if it still has so
+    /// many, and until all hosts know that.
+    pub(super) fn await_restarted(&self) -> Result<()> {
+        for (service, count) in needed_counts(&self.before, &self.arguments.operands) {
+            let ids = docker::containers(self.project, service)?;
+            self.await_serving(&ids, count.min(ids.len()), RESTART_MONITOR)?;
+        }
+        self.announce()
+    }
+
+    /// Waits for the end of a job, without a limit, as Compose does. Fails with [`NotServing`].
+    pub(super) fn await_job(&self, service: &str) -> Result<()> {
+        for container in docker::inspect(&docker::containers(self.project, service)?)? {
+            if container.started().is_some() {
+                eprintln!("weft: waiting for the end of {}", container.name());
+            }
+            let status = docker::wait(&container.id)?;
+            if status != 0 {
+                let why = format!("has exited with status {status}");
+                return Err(NotServing::new(&container, why).report());
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until `needed` of these containers of one service have served for the time `monitor`.
+    /// The time before this call counts too. Fails with [`NotServing`].
     pub(super) fn await_serving(
         &self,
         ids: &[String],
         needed: usize,
-        end: Instant,
         monitor: Duration,
-    ) -> Result<Option<NotServing>> {
+    ) -> Result<()> {
+        let first = docker::inspect(ids)?;
         let begin = Instant::now();
+        let remaining = |one: &Container| monitor.saturating_sub(one.uptime(SystemTime::now()));
+        let mut proven_at: Vec<Instant> = first.iter().map(|one| begin + remaining(one)).collect();
         let mut next_progress = begin + PROGRESS_INTERVALS[0];
-        let mut steady_since = BTreeMap::new();
+        let mut containers = first.clone();
         loop {
             let all = self.current()?;
             let now = Instant::now();
+            let is_late = now >= begin + self.timeout;
             let mut pending = Vec::new();
             let mut failed = Vec::new();
             let mut notes = Vec::new();
-            for id in ids {
-                let found = all.iter().find(|one| one.id == *id);
-                let has_relapsed =
-                    !found.is_some_and(|one| one.is_ready || one.state == ServiceState::Exited(0));
-                if has_relapsed {
-                    steady_since.insert(id, now);
-                }
-                let is_monitored = now - *steady_since.get(id).unwrap_or(&begin) < monitor;
-                let dropped = found.and_then(|one| dropped_port(one, &self.before));
-                let why = match (lack(found, &self.before, is_monitored), found.zip(dropped)) {
-                    (Some(why), _) => why,
-                    (None, Some((_, port))) if now < end => {
-                        format!("does not listen on port {port}, as it did before")
+            for ((one, first), proven_at) in containers.iter().zip(&first).zip(&mut proven_at) {
+                let replica = all.iter().find(|replica| replica.id == one.id);
+                let dropped = replica.and_then(|replica| dropped_port(replica, &self.before));
+                match (one.progress(first, replica, &self.before), dropped) {
+                    (Progress::Failed(why), _) => failed.push(NotServing::new(one, why)),
+                    (Progress::Pending(why), _) if is_late => {
+                        failed.push(NotServing::new(one, why))
                     }
-                    (None, Some((one, port))) => {
-                        notes.push(format!("{} no longer listens on port {port}", one.name));
-                        continue;
+                    (Progress::Pending(why), _) => {
+                        *proven_at = now + monitor;
+                        pending.push(NotServing::new(one, why));
                     }
-                    (None, None) => continue,
-                };
-
-                let report = |why| NotServing {
-                    id: id.clone(),
-                    name: found.map_or_else(|| format!("{id:.12}"), |one| one.name.clone()),
-                    why,
-                };
-                // The daemon's state can be that of the container's previous run.
-                let seems_failed = found.is_some_and(|one| {
-                    matches!(one.state, ServiceState::Exited(_) | ServiceState::Unhealthy)
-                });
-                match seems_failed
-                    .then(|| docker::failure(id))
-                    .transpose()?
-                    .flatten()
-                {
-                    Some(why) => failed.push(report(why)),
-                    None => pending.push(report(why)),
+                    (Progress::Serving, Some(port)) if !is_late => {
+                        let why = format!("does not listen on port {port}, as it did before");
+                        pending.push(NotServing::new(one, why));
+                    }
+                    (Progress::Serving, _) if now < *proven_at => {
+                        let why = format!("must serve for {}", humantime::format_duration(monitor));
+                        pending.push(NotServing::new(one, why));
+                    }
+                    (Progress::Serving, Some(port)) => {
+                        notes.push(format!("{} no longer listens on port {port}", one.name()));
+                    }
+                    (Progress::Serving, None) | (Progress::Finished, _) => {}
                 }
             }
 
-            if ids.len() - failed.len() < needed {
-                return Ok(failed.pop());
+            let working = ids.len() - failed.len();
+            if working < needed
+                && let Some(failure) = failed.pop()
+            {
+                return Err(failure.report());
             }
-            if ids.len() - failed.len() - pending.len() >= needed {
-                notes
-                    .iter()
-                    .for_each(|note| eprintln!("weft: note: {note}"));
-                return Ok(None);
-            }
-            if now >= end {
-                return Ok(pending.pop());
+            if working - pending.len() >= needed {
+                for note in notes {
+                    eprintln!("weft: note: {note}");
+                }
+                return Ok(());
             }
             if now >= next_progress {
-                pending
-                    .iter()
-                    .for_each(|one| eprintln!("weft: waiting: {one}"));
+                for one in pending {
+                    eprintln!("weft: waiting: {one}");
+                }
                 next_progress = now + PROGRESS_INTERVALS[1];
             }
             std::thread::sleep(POLL_INTERVAL);
+            containers = docker::inspect(ids)?;
         }
     }
 }

@@ -170,7 +170,7 @@ impl<'a> Start<'a> {
 
         let lasting = plan.lasting();
         exposed.retain(|name, _| lasting.contains(name) || request.on_bridges.contains(name));
-        let count = |name: &str| self.update().wanted_count(name);
+        let count = |name: &str| self.arguments.wanted_count(self.model, name);
         let uneven = vips::uneven_replicas(self.model, &state, &lasting, count);
         let notes = exposed.into_values().flatten().chain(uneven);
         for note in notes.chain(missed_restarts(self.model, &state, &lasting)) {
@@ -186,12 +186,12 @@ impl<'a> Start<'a> {
             }
         }
         if plan.elsewhere.is_empty() {
-            let prepared = self.update().prepare(&lasting, &request.selected)?;
-            let words = match prepared.has_started {
+            let prepared = self.update(&plan).prepare(&lasting, &request.selected)?;
+            let words = match prepared.is_current {
                 true => self.without_dependencies(&request, &plan.here),
                 false => self.arguments.command.clone(),
             };
-            return self.update().finish(&prepared, &words);
+            return self.update(&plan).finish(&prepared, &words);
         }
         let result = self.start_beside_others(&request, &plan, &state);
         if result.as_ref().is_err_and(|error| error.is::<Deferred>())
@@ -217,13 +217,14 @@ impl<'a> Start<'a> {
         Ok(None)
     }
 
-    fn update(&self) -> Update<'a> {
+    fn update(&self, plan: &Plan<'a>) -> Update<'a> {
         Update {
             arguments: self.arguments,
             kind: self.kind,
             compose: self.compose,
             client: self.client,
             model: self.model,
+            here: plan.lasting(),
             timeout: self.wait_timeout().unwrap_or(self.args.dependency_timeout),
         }
     }
@@ -380,10 +381,10 @@ impl<'a> Start<'a> {
             let first = self.first(request, plan, state);
             for name in &first {
                 wait_before(&[name])?;
-                let prepared = self.update().prepare(&[name], &[])?;
-                if !prepared.has_started
-                    && let Some(code) = self.up_alone(name, &["--detach"])?
-                {
+                let prepared = self.update(plan).prepare(&[name], &[])?;
+                if prepared.is_current {
+                    self.update(plan).start(name)?;
+                } else if let Some(code) = self.up_alone(name, &["--detach"])? {
                     return Ok(code);
                 }
                 earliest.get_or_insert(prepared);
@@ -399,7 +400,7 @@ impl<'a> Start<'a> {
             wait_before(&last)?;
         }
 
-        let mut prepared = self.update().prepare(&last, &request.selected)?;
+        let mut prepared = self.update(plan).prepare(&last, &request.selected)?;
         if let Some(first) = earliest {
             prepared.continue_from(first);
         }
@@ -408,7 +409,7 @@ impl<'a> Start<'a> {
         if waits && self.arguments.has(&["--wait"]) {
             return self.run_and_wait(&prepared, &words, plan, state);
         }
-        self.update().finish(&prepared, &words)
+        self.update(plan).finish(&prepared, &words)
     }
 
     /// Runs `up --wait`, and then waits for the services that Compose can't see.
@@ -420,7 +421,7 @@ impl<'a> Start<'a> {
         state: &ProjectState,
     ) -> Result<ExitCode> {
         let began = Instant::now();
-        if let Some(code) = self.update().run_command(prepared, words)? {
+        if let Some(code) = self.update(plan).run_command(prepared, words)? {
             return Ok(code);
         }
 

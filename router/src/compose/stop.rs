@@ -52,7 +52,7 @@ pub(super) fn run(
     if let Some(code) = compose.run(&arguments.command)? {
         return Ok(Some(code));
     }
-    replicas.await_all()?;
+    replicas.await_restarted()?;
     Ok(Some(ExitCode::SUCCESS))
 }
 

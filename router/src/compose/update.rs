@@ -2,10 +2,11 @@
 //!
 //! ```text
 //! build and pull --> ask Compose which containers it would end --> drain them --> the user's command
-//!                                    \--> start-first: new containers, wait, drain and remove the old
+//!                                    \--> for each dependency: replace, start, wait --/
 //! ```
 
 mod overlap;
+mod steps;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -17,11 +18,14 @@ use weft_client::Client;
 use weft_compose::arguments::{Arguments, StartKind};
 use weft_compose::model::Model;
 use weft_compose::start_first::{self, Order, order};
+use weft_compose::steps::{Steps, condition, has_running_dependent, selection};
+use weft_compose::watch::{monitor, stated_monitor};
 use weft_model::compose::Replica;
 
+use super::docker;
 use super::program::Compose;
 use super::replicas::{Replicas, is_awaited};
-use overlap::Overlap;
+use steps::Executor;
 
 /// Flags that recreate the selected services although they are up to date.
 const FORCING: [&str; 3] = ["--force-recreate", "--renew-anon-volumes", "-V"];
@@ -38,6 +42,8 @@ pub(super) struct Update<'a> {
     pub(super) compose: &'a Compose,
     pub(super) client: &'a Client,
     pub(super) model: &'a Model,
+    /// All services that the command starts on this host.
+    pub(super) here: Vec<&'a String>,
     /// How long a container may take until it serves.
     pub(super) timeout: Duration,
 }
@@ -49,12 +55,12 @@ pub(super) struct Prepared<'a> {
     spent: Vec<&'static str>,
     /// Services that were started before the command, and that Compose would run a second time.
     jobs: Vec<String>,
-    /// All containers are up to date, and some were started.
-    pub(super) has_started: bool,
+    /// All containers exist, and are up to date.
+    pub(super) is_current: bool,
 }
 
 impl<'a> Update<'a> {
-    /// `services` are those that the command starts here, and `selected` those that the user has
+    /// `services` are those that start now, and `selected` those that the user has
     /// not merely got as dependencies.
     pub(super) fn prepare(
         &self,
@@ -65,18 +71,21 @@ impl<'a> Update<'a> {
             replicas: Replicas::read(self.client, &self.model.name, self.arguments, self.timeout)?,
             spent: Vec::new(),
             jobs: Vec::new(),
-            has_started: false,
+            is_current: false,
         };
         let before = prepared.replicas.before.clone();
-        if !self.may_protect(&before, services) {
+        let is_partial = self.starts() && self.with_dependencies(services).len() > services.len();
+        if !is_partial && !self.may_protect(&before, services) {
             return Ok(prepared);
         }
         if self.arguments.is_dry_run() {
             let ending = self.ending(&before, services, &[])?;
-            for name in self.overlapping(services, &before, &ending) {
-                eprintln!(
-                    "weft: note: unlike in this plan, {name} starts before its old containers stop"
-                );
+            for name in services {
+                if self.starts_first(name, &before, &ending) {
+                    eprintln!(
+                        "weft: note: unlike in this plan, {name} starts before its old containers stop"
+                    );
+                }
             }
             return Ok(prepared);
         }
@@ -90,40 +99,54 @@ impl<'a> Update<'a> {
         };
         let forced: Vec<&String> = services.iter().filter(is_forced).copied().collect();
         let ending = self.ending(&before, services, &forced)?;
-        let overlapping = self.overlapping(services, &before, &ending);
-        if overlapping.is_empty() {
+        let steps = Steps::new(self.model, services, &ending, self.is_detached());
+        if !self.starts() || (steps.early.is_empty() && !is_partial) {
+            for name in services {
+                // This only prints the notes.
+                self.starts_first(name, &before, &ending);
+            }
             prepared.replicas.drain(&ids(&ending))?;
             return Ok(prepared);
         }
 
-        // The other services stay as they are if the new containers fail.
-        let needed = self.model.closure(overlapping.iter().copied(), &|_| false);
-        let (early, late): (Vec<&String>, Vec<&String>) =
-            services.iter().partition(|name| needed.contains(name));
-        let mut dependencies = early.clone();
-        dependencies.retain(|name| !overlapping.contains(name));
-        self.recreate(&prepared.replicas, &dependencies, services, &forced)?;
-        let overlap = Overlap {
+        let executor = Executor {
             update: self,
             replicas: &prepared.replicas,
-            services: &overlapping,
-            ending: &ending,
+            forced: &forced,
+            outdated: &ending,
         };
-        overlap.run(&early, &late)?;
-        self.recreate(&prepared.replicas, &late, services, &forced)?;
+        executor.run(&steps)?;
 
         let now = prepared.replicas.current()?;
         let runs = |name: &str| {
             now.iter()
                 .any(|one| one.service == name && one.state.is_running())
         };
-        dependencies.retain(|name| self.model.is_job(name) || !runs(name));
-        prepared.jobs = dependencies.into_iter().cloned().collect();
+        let early = steps.early.iter().copied();
+        let dependencies = early.filter(|name| steps.is_dependency(self.model, name));
+        let jobs = dependencies.filter(|name| self.model.is_job(name) || !runs(name));
+        prepared.jobs = jobs.cloned().collect();
         prepared
             .spent
             .extend(FORCING.iter().chain([&FORCING_DEPENDENCIES]));
-        prepared.has_started = true;
+        prepared.is_current = true;
         Ok(prepared)
+    }
+
+    /// Whether the command is an `up` that starts containers.
+    fn starts(&self) -> bool {
+        self.kind == StartKind::Up && !self.arguments.has(&["--no-start"])
+    }
+
+    fn is_detached(&self) -> bool {
+        self.arguments.has(&["-d", "--detach", "--wait"])
+    }
+
+    fn with_dependencies<'s>(&'s self, services: &[&'s String]) -> Vec<&'s String> {
+        match self.starts() {
+            true => selection(self.model, services, &self.here),
+            false => services.to_vec(),
+        }
     }
 
     /// Returns those of `all` containers that the command ends among these services.
@@ -133,16 +156,21 @@ impl<'a> Update<'a> {
         services: &[&String],
         forced: &[&String],
     ) -> Result<Vec<&'r Replica>> {
-        let names = self.compose.ending_containers(&self.selection(services))?;
+        let words = self.selection(&self.with_dependencies(services));
+        let names = self.compose.ending_containers(&words)?;
         let ending = all
             .iter()
             .filter(|one| names.contains(&one.name) || forced.contains(&&one.service));
         Ok(ending.collect())
     }
 
-    /// Whether a running container could have a substitute. Otherwise the command needs no
-    /// preparation, which runs Compose once more.
+    /// Whether a running container could have a substitute, or needs its dependencies updated
+    /// first. Otherwise the command needs no preparation, which runs Compose once more.
     fn may_protect(&self, before: &[Replica], services: &[&String]) -> bool {
+        if self.starts() && has_running_dependent(self.model, services, before) {
+            return true;
+        }
+
         let can_end = matches!(
             self.kind,
             StartKind::Up | StartKind::Create | StartKind::Scale
@@ -208,79 +236,54 @@ impl<'a> Update<'a> {
         words
     }
 
-    pub(super) fn wanted_count(&self, name: &str) -> usize {
+    fn wanted_count(&self, name: &str) -> usize {
         self.arguments.wanted_count(self.model, name)
     }
 
-    /// Returns the services whose new containers start beside the old ones.
-    fn overlapping<'s>(
-        &self,
-        services: &[&'s String],
-        before: &[Replica],
-        ending: &[&Replica],
-    ) -> Vec<&'s String> {
-        if self.kind != StartKind::Up || self.arguments.has(&["--no-start"]) {
-            return Vec::new();
+    /// Whether the new containers of a service start beside the old ones. If not, prints a note
+    /// where the user may expect that.
+    fn starts_first(&self, name: &str, all: &[Replica], ending: &[&Replica]) -> bool {
+        if !self.starts() || self.wanted_count(name) == 0 {
+            return false;
         }
 
+        let own = ending.iter().filter(|one| one.service == name);
+        let running: Vec<&Replica> = own.filter(|one| one.state.is_running()).copied().collect();
+        let serving = running
+            .iter()
+            .filter(|one| one.is_ready && !one.has_remote_substitute && one.unready_on.is_empty());
+        let count = serving.count();
+        let is_all_that_serves =
+            count > 1 && all.iter().filter(|one| one.service == name).count() == count;
         let renews_volumes = self.arguments.has(&FORCING[1..]);
-        let mut overlapping = Vec::new();
-        for &name in services.iter().filter(|name| self.wanted_count(name) > 0) {
-            let own = ending.iter().filter(|one| one.service == *name);
-            let running: Vec<&Replica> =
-                own.filter(|one| one.state.is_running()).copied().collect();
-            let serving = running.iter().filter(|one| {
-                one.is_ready && !one.has_remote_substitute && one.unready_on.is_empty()
-            });
-            let count = serving.count();
-            let is_all_that_serves =
-                count > 1 && before.iter().filter(|one| one.service == *name).count() == count;
-            match order(self.model, name, &running, renews_volumes) {
-                Order::StopFirst if is_all_that_serves => eprintln!(
-                    "weft: note: all containers of {name} stop at once; to keep serving, set \
-                     deploy.update_config.order: start-first"
-                ),
-                Order::StopFirst => {}
-                Order::StartFirst => overlapping.push(name),
-                Order::Hindered(why) => eprintln!(
-                    "weft: note: the old container of {name} stops before the new one starts, \
-                     because {why}"
-                ),
-            }
+        match order(self.model, name, &running, renews_volumes) {
+            Order::StartFirst => return true,
+            Order::StopFirst if is_all_that_serves => eprintln!(
+                "weft: note: all containers of {name} stop at once; to keep serving, set \
+                 deploy.update_config.order: start-first"
+            ),
+            Order::StopFirst => {}
+            Order::Hindered(why) => eprintln!(
+                "weft: note: the old container of {name} stops before the new one starts, \
+                 because {why}"
+            ),
         }
-        overlapping
+        false
     }
 
-    /// Drains and replaces the outdated containers of `services`, without starting the new ones.
-    /// `all` are the services of the command.
-    fn recreate(
-        &self,
-        replicas: &Replicas<'_>,
-        services: &[&String],
-        all: &[&String],
-        forced: &[&String],
-    ) -> Result<()> {
-        if services.is_empty() {
+    /// Restarts the services of these containers.
+    fn restart(&self, containers: &[&Replica]) -> Result<()> {
+        if containers.is_empty() {
             return Ok(());
         }
+        let services = containers.iter().map(|one| one.service.as_str());
+        let restart = ["restart", "--no-deps"].into_iter().chain(services);
+        self.run(&restart.collect::<Vec<_>>())
+    }
 
-        // Some versions of Compose take a service for changed if its dependencies are left out.
-        let mut selected = self.model.closure(services.iter().copied(), &|_| false);
-        selected.retain(|name| all.contains(name));
-        let forced: Vec<&String> = services
-            .iter()
-            .filter(|name| forced.contains(name))
-            .copied()
-            .collect();
-        let containers = replicas.current()?;
-        replicas.drain(&ids(&self.ending(&containers, &selected, &forced)?))?;
-
-        self.run(&self.up(&["--no-start"], &selected))?;
-        if !forced.is_empty() {
-            let up = self.up(&["--no-start", FORCING[0]], &forced);
-            self.run(&[up, self.arguments.written(&FORCING[1..])].concat())?;
-        }
-        Ok(())
+    /// Starts a service whose containers are up to date.
+    pub(super) fn start(&self, name: &String) -> Result<()> {
+        self.run(&self.up(&["--detach", "--no-recreate"], &[name]))
     }
 
     /// Returns a command for these services that gets no images which the user has forbidden.
@@ -290,9 +293,12 @@ impl<'a> Update<'a> {
             .chain(flags)
             .map(|word| (*word).to_owned())
             .collect();
-        words.extend(self.arguments.written(&["--no-build", "--quiet-pull"]));
-        if self.arguments.values(&["--pull"]).last() == Some("never") {
-            words.push("--pull=never".to_owned());
+        words.extend(
+            self.arguments
+                .written(&["--no-build", "--quiet-pull", "-y", "--yes"]),
+        );
+        if let Some(policy @ ("never" | "missing")) = self.arguments.values(&["--pull"]).last() {
+            words.push(format!("--pull={policy}"));
         }
         words.extend(self.selection(services));
         words
@@ -314,7 +320,10 @@ impl<'a> Update<'a> {
     ) -> Result<Option<ExitCode>> {
         let failure = self.compose.run(&prepared.remaining(words))?;
         if failure.is_none() && self.awaits_replicas() {
-            prepared.replicas.await_all()?;
+            for name in &self.here {
+                self.watch(&prepared.replicas, name)?;
+            }
+            prepared.replicas.announce()?;
         }
         Ok(failure)
     }
@@ -341,7 +350,29 @@ impl<'a> Update<'a> {
     }
 
     fn awaits_replicas(&self) -> bool {
-        is_awaited() && !self.arguments.is_dry_run() && !self.arguments.has(&["--no-start"])
+        self.here.iter().any(|name| self.is_watched(name))
+    }
+
+    fn is_watched(&self, name: &str) -> bool {
+        let is_wanted = is_awaited() || stated_monitor(&self.model.services[name]).is_some();
+        is_wanted && self.starts() && self.is_detached() && !self.arguments.is_dry_run()
+    }
+
+    /// Waits until a service is known to work, if the command is to make sure of that.
+    fn watch(&self, replicas: &Replicas<'_>, name: &str) -> Result<()> {
+        if !self.is_watched(name) {
+            return Ok(());
+        }
+        if self.model.is_job(name) {
+            let all: Vec<&String> = self.model.services.keys().collect();
+            return match condition(self.model, name, &all) {
+                Some(how) if how.required => replicas.await_job(name),
+                _ => Ok(()),
+            };
+        }
+
+        let ids = docker::containers(&self.model.name, name)?;
+        replicas.await_serving(&ids, ids.len(), monitor(&self.model.services[name]))
     }
 }
 
@@ -370,7 +401,7 @@ impl Prepared<'_> {
             .position(|word| word == "--")
             .unwrap_or(words.len());
         let spent = spent.map(|flag| format!("{flag}=false").into());
-        let is_done = self.has_started.then(|| "--no-recreate".into());
+        let is_done = self.is_current.then(|| "--no-recreate".into());
         words.splice(end..end, spent.chain(is_done));
         words
     }

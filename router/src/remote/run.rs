@@ -32,7 +32,7 @@ const WATCH: &str = concat!(
 
 /// Set for a command that may end with [`DEFERRED_STATUS`] instead of waiting for another host.
 pub(crate) const MAY_DEFER_VARIABLE: &str = "WEFT_MAY_DEFER";
-/// Set for a command that must not end before the replicas that it has restarted serve again.
+/// Set for a command that must not end before the containers that it has started serve.
 pub(crate) const AWAITS_REPLICAS_VARIABLE: &str = "WEFT_AWAITS_REPLICAS";
 /// `EX_TEMPFAIL` of sysexits.h: the command is to run again after the other hosts.
 pub(crate) const DEFERRED_STATUS: u8 = 75;
@@ -113,8 +113,12 @@ struct Row<'a> {
 pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
     super::check_names(&request.hosts)?;
     let replay = Replay::default();
+    let awaits = request
+        .restarts_replicas
+        .then_some(AWAITS_REPLICAS_VARIABLE);
     if let [host] = &request.hosts[..] {
-        let output = run_on(host, request, &replay, Vec::new()).with_context(|| host.clone())?;
+        let switches = awaits.into_iter().collect();
+        let output = run_on(host, request, &replay, switches).with_context(|| host.clone())?;
         return Ok(status_of(&output).into());
     }
 
@@ -129,11 +133,7 @@ pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
         let switches = may_defer
             .then_some(MAY_DEFER_VARIABLE)
             .into_iter()
-            .chain(
-                request
-                    .restarts_replicas
-                    .then_some(AWAITS_REPLICAS_VARIABLE),
-            )
+            .chain(awaits)
             .collect();
         let result = run_on(host, request, &replay, switches);
         status = result.as_ref().map_or(1, status_of);

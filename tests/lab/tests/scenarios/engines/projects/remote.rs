@@ -1,6 +1,6 @@
 //! `weft --on HOSTS compose`, from a laptop.
 
-use weft_lab::{Lab, Server};
+use weft_lab::{Lab, Out, Server};
 
 use crate::servers::Laptop;
 
@@ -37,6 +37,21 @@ fn cluster(name: &str, file: &str) -> (Lab, Laptop, [Server; 2]) {
     (lab, laptop, servers)
 }
 
+/// Runs `up -d` on these servers, in their order, with these variables.
+fn up(laptop: &Laptop, servers: &[&Server], variables: &str) -> Out {
+    for server in servers {
+        server.write("/srv/shop/.env", variables);
+    }
+    let hosts = Vec::from_iter(servers.iter().copied().map(target)).join(",");
+    let file = "/srv/shop/compose.yaml";
+    laptop.weft(&["--on", &hosts, "compose", "-f", file, "up", "-d"])
+}
+
+#[track_caller]
+fn fails(out: &Out, text: &str) {
+    assert!(!out.is_ok() && out.to_string().contains(text), "{out}");
+}
+
 #[test]
 fn order_of_the_hosts_does_not_matter() {
     let (_lab, laptop, servers) = cluster("compose-on", FILE);
@@ -58,37 +73,34 @@ fn order_of_the_hosts_does_not_matter() {
 
 #[test]
 fn broken_update_never_reaches_the_second_host() {
-    let file = "services: { web: { image: app, restart: always, stop_signal: SIGKILL, ports: ['8080:80'],
-        entrypoint: [sh, -c, 'sleep 1; ${BEFORE:-:}; exec lab-tool serve'], deploy: { mode: global } } }";
-    let (lab, laptop, servers) = cluster("compose-on-broken", file);
-    let hosts = servers.each_ref().map(target).join(",");
-    let up = [
-        "--on",
-        &hosts,
-        "compose",
-        "-f",
-        "/srv/shop/compose.yaml",
-        "up",
-        "-d",
-    ];
-    laptop.weft(&up).ok();
-    for server in &servers {
-        lab.wait("it serves", 30, || {
-            server
-                .sh("docker exec shop-web-1 curl -s localhost")
-                .is_ok()
-        });
-        server.write("/srv/shop/.env", "BEFORE='echo no database; exit 3'");
-    }
+    let file =
+        "services: { web: { image: app, restart: always, stop_signal: SIGKILL, ports: ['8080:80'],
+        entrypoint: [sh, -c, '${BEFORE:-:}; exec lab-tool serve'], deploy: { mode: global } } }";
+    let (_lab, laptop, [h1, h2]) = cluster("compose-on-broken", file);
+    let broken = "BEFORE='echo no database; exit 3'";
+    fails(&up(&laptop, &[&h1], broken), "no database");
+    up(&laptop, &[&h1, &h2], "").ok();
 
-    let id = || servers[1].sh("docker ps -q").ok();
+    let id = || h2.sh("docker ps -q").ok();
     let before = id();
     for _ in 0..2 {
-        let out = laptop.weft(&up);
-        assert!(
-            !out.is_ok() && out.to_string().contains("no database"),
-            "{out}"
-        );
+        fails(&up(&laptop, &[&h1, &h2], broken), "no database");
         assert_eq!(id(), before);
     }
+}
+
+#[test]
+fn release_that_crashes_within_monitor_stays_on_the_first_host() {
+    let file =
+        "services: { web: { image: app, restart: always, stop_signal: SIGKILL, ports: ['8080:80'],
+        entrypoint: [sh, -c, 'lab-tool serve & ${THEN:-wait}'],
+        deploy: { mode: global, update_config: { monitor: '${MONITOR:-1s}' } } } }";
+    let (_lab, laptop, [h1, h2]) = cluster("compose-on-monitor", file);
+    up(&laptop, &[&h1, &h2], "").ok();
+
+    let id = || h2.sh("docker ps -q").ok();
+    let before = id();
+    let broken = "MONITOR=1m\nTHEN='sleep 8; echo out of memory; exit 3'";
+    fails(&up(&laptop, &[&h1, &h2], broken), "out of memory");
+    assert_eq!(id(), before);
 }

@@ -19,7 +19,7 @@ fn file(settings: &str) -> String {
             image: server
             entrypoint: [sh, -c, '${{BEFORE:-:}}; exec serve ${{VERSION:-v1}}']
             ports: ['8080:80']
-            deploy: {{ update_config: {{ order: start-first }} }}
+            deploy: {{ update_config: {{ order: start-first, monitor: 1s }} }}
             {settings}"
     )
 }
@@ -346,4 +346,40 @@ fn jobs_run_once_and_dependents_follow_only_a_good_update() {
     engines.scene.lab.wait("all are up to date", 30, || {
         ["web", "other"].map(|name| project.finds("proxy", name)) == ["v2", "v2"]
     });
+}
+
+#[test]
+fn unchanged_dependent_stays_and_old_code_serves_until_the_job_has_ended() {
+    let engines = two_hosts("updates-steps");
+    let file = "services:
+  db: { image: server, command: db, healthcheck: { test: 'true', interval: 1s } }
+  migrate:
+    image: server
+    entrypoint: [sh, -c, 'echo ran; exit ${STATUS:-0}']
+    depends_on: { db: { condition: service_healthy } }
+  web:
+    image: server
+    command: ${VERSION:-v1}
+    depends_on: { migrate: { condition: service_completed_successfully } }
+  proxy: { image: server, command: proxy, depends_on: [web] }
+  cache: { image: server, command: cache, depends_on: { web: { condition: service_started, restart: true } } }";
+    let project = Project::new(&engines.scene.h1, "shop", file);
+    let since = |service: &str| {
+        let inspect = format!("docker inspect -f '{{{{.State.StartedAt}}}}' shop-{service}-1");
+        project.run(&inspect).ok()
+    };
+    project.run("weft compose up -d").ok();
+    let before = ["db", "proxy", "web", "cache"].map(since);
+
+    let failed = project.run("STATUS=3 VERSION=v2 weft compose up -d");
+    assert!(failed.fails_with(1).contains("status 3"));
+    assert_eq!(project.finds("proxy", "web"), "v1");
+
+    project.run("VERSION=v2 weft compose up -d").ok();
+    let after = ["db", "proxy", "web", "cache"].map(since);
+    let stays = Vec::from_iter(before.iter().zip(&after).map(|(old, new)| old == new));
+    assert_eq!(stays, [true, true, false, false]);
+    assert_eq!(project.run("docker logs shop-migrate-1").ok(), "ran");
+    let lab = &engines.scene.lab;
+    lab.wait("v2", 30, || project.finds("proxy", "web") == "v2");
 }

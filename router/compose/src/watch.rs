@@ -1,0 +1,149 @@
+//! Decides which containers a command watches, and whether one of them works. No I/O.
+
+use std::time::{Duration, SystemTime};
+
+use serde::Deserialize;
+use weft_model::compose::Replica;
+
+use crate::model::Service;
+use crate::replicas::lack;
+
+/// Swarm's default for `monitor`.
+const DEFAULT_MONITOR: Duration = Duration::from_secs(5);
+
+/// The output of `docker container inspect`. The daemon's state can be that of an earlier run.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Container {
+    pub id: String,
+    name: String,
+    restart_count: u64,
+    pub state: State,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct State {
+    status: String,
+    exit_code: i32,
+    started_at: String,
+    health: Option<Health>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Health {
+    status: String,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Progress {
+    Serving,
+    /// It has ended as a job does.
+    Finished,
+    /// Contains what it still lacks.
+    Pending(String),
+    /// Contains the reason.
+    Failed(String),
+}
+
+/// Returns the time `monitor`, if the file sets it.
+pub fn stated_monitor(service: &Service) -> Option<Duration> {
+    let text = service.source["deploy"]["update_config"]["monitor"].as_str()?;
+    humantime::parse_duration(text).ok()
+}
+
+/// Returns how long a container must serve until it is known to work.
+pub fn monitor(service: &Service) -> Duration {
+    stated_monitor(service).unwrap_or(DEFAULT_MONITOR)
+}
+
+impl Container {
+    pub fn name(&self) -> &str {
+        self.name.trim_start_matches('/')
+    }
+
+    /// Returns the time of its last start, if it runs.
+    pub fn started(&self) -> Option<SystemTime> {
+        let started = humantime::parse_rfc3339(&self.state.started_at).ok();
+        started.filter(|_| self.state.status == "running")
+    }
+
+    /// Returns zero unless it runs.
+    pub fn uptime(&self, now: SystemTime) -> Duration {
+        let uptime = self.started().and_then(|at| now.duration_since(at).ok());
+        uptime.unwrap_or_default()
+    }
+
+    /// `first` is this container when the watch began, and `replica` the daemon's view of it.
+    /// `before` are the project's containers before the command.
+    pub fn progress(
+        &self,
+        first: &Self,
+        replica: Option<&Replica>,
+        before: &[Replica],
+    ) -> Progress {
+        let service = replica.map(|one| &one.service);
+        let mut earlier = before.iter().filter(|one| Some(&one.service) == service);
+        let succeeds_server =
+            earlier.any(|one| one.is_ready && (one.id != self.id || !one.open_ports.is_empty()));
+        let health = self.state.health.as_ref();
+
+        match (self.state.status.as_str(), self.state.exit_code) {
+            ("exited", 0) if replica.is_none() => Progress::Pending("has ended".to_owned()),
+            ("exited", 0) if !succeeds_server => Progress::Finished,
+            ("exited" | "restarting" | "dead", status) => {
+                Progress::Failed(format!("has exited with status {status}"))
+            }
+            _ if self.restart_count > first.restart_count => {
+                Progress::Failed("keeps exiting".to_owned())
+            }
+            _ if health.is_some_and(|health| health.status == "unhealthy") => {
+                Progress::Failed("is unhealthy".to_owned())
+            }
+            _ => lack(replica, before).map_or(Progress::Serving, Progress::Pending),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::replicas::tests::web;
+
+    fn container(status: &str, exit_code: i32, restarts: u64) -> Container {
+        let started = "1970-01-01T00:01:00.123456789Z";
+        let state = json!({"Status": status, "ExitCode": exit_code, "StartedAt": started});
+        Container::deserialize(json!({"Id": "2", "RestartCount": restarts, "State": state}))
+            .unwrap()
+    }
+
+    #[test]
+    fn container_that_listens_fails_if_it_exits_during_the_watch() {
+        let first = container("running", 0, 1);
+        let progress = |now: Container| now.progress(&first, Some(&web("2", &[80])), &[]);
+        assert_eq!(progress(first.clone()), Progress::Serving);
+        for now in [("running", 0, 2), ("restarting", 0, 1), ("exited", 3, 1)] {
+            let progress = progress(container(now.0, now.1, now.2));
+            assert!(matches!(progress, Progress::Failed(_)), "{now:?}");
+        }
+    }
+
+    #[test]
+    fn status_0_is_a_success_unless_the_container_replaces_a_server() {
+        let ended = container("exited", 0, 0);
+        let progress = |before: &[Replica]| ended.progress(&ended, Some(&web("2", &[])), before);
+        assert_eq!(progress(&[]), Progress::Finished);
+        assert_eq!(progress(&[web("2", &[])]), Progress::Finished);
+        assert!(matches!(progress(&[web("1", &[])]), Progress::Failed(_)));
+    }
+
+    #[test]
+    fn only_a_running_container_has_an_uptime() {
+        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(71);
+        let seconds = |status| container(status, 0, 0).uptime(now).as_secs();
+        assert_eq!(["running", "exited"].map(seconds), [10, 0]);
+    }
+}
