@@ -2,8 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_model::compose::{Replica, UnreadyHosts};
+use weft_model::Label;
+use weft_model::compose::{ProjectState, Replica, UnreadyHosts};
 use weft_model::objects::ServiceState;
+
+use crate::rows::rows_of;
 
 /// Servers that let the kernel choose a port get one from here on.
 const FIRST_RANDOM_PORT: u16 = 32_768;
@@ -56,6 +59,28 @@ pub fn at_risk<'a>(
         .filter(|one| one.is_ready && ending.contains(one.id.as_str()) && !drained.contains(one))
         .map(|one| (one.service.as_str(), &one.unready_on))
         .collect()
+}
+
+/// Returns a service whose last serving container is among `ending`, with another host on which
+/// its replica has failed or is still starting. The new version is then not known to work.
+pub fn last_good<'a>(
+    all: &'a [Replica],
+    ending: &BTreeSet<&str>,
+    state: &'a ProjectState,
+) -> Option<(&'a str, &'a Label)> {
+    at_risk(all, ending)
+        .into_iter()
+        .find_map(|(service, unready)| {
+            // A crashed container has no endpoint. Higher numbers come from signals, as those of `stop`.
+            let crashed = rows_of(state, service)
+                .filter(|row| !row.local && matches!(row.state, ServiceState::Exited(1..=127)));
+            let hosts = unready.failing.iter().chain(&unready.starting);
+            let host = hosts.chain(crashed.map(|row| &row.node)).next()?;
+            let is_served = all
+                .iter()
+                .any(|one| one.service == service && one.is_served_elsewhere);
+            (!is_served).then_some((service, host))
+        })
 }
 
 fn ports_before(replica: &Replica, before: &[Replica]) -> BTreeSet<u16> {
@@ -133,6 +158,23 @@ pub(crate) mod tests {
         assert!(is_at_risk(&all, "1") && !is_at_risk(&all[1..], "2"));
         all[0].has_remote_substitute = true;
         assert!(!is_at_risk(&all, "1"));
+    }
+
+    #[test]
+    fn the_last_good_replica_is_kept_beside_a_crashed_one_but_not_a_stopped_one() {
+        let mut all = [web("1", &[80])];
+        let mut state = crate::plan::tests::state("web");
+        let mut is_kept = |all: &[Replica], other| {
+            state.services[0].state = other;
+            last_good(all, &["1"].into(), &state).is_some()
+        };
+        assert!(is_kept(&all, ServiceState::Exited(3)));
+        assert!(!is_kept(&all, ServiceState::Exited(143)) && !is_kept(&all, ServiceState::Unknown));
+
+        all[0].unready_on.failing.insert("other".parse().unwrap());
+        assert!(is_kept(&all, ServiceState::Running));
+        all[0].has_remote_substitute = true;
+        assert!(!is_kept(&all, ServiceState::Exited(3)));
     }
 
     #[test]

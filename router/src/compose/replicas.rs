@@ -3,15 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use weft_client::{Client, routes};
 use weft_compose::arguments::Arguments;
-use weft_compose::replicas::{at_risk, dropped_port, needed_counts, to_drain};
+use weft_compose::replicas::{at_risk, dropped_port, last_good, needed_counts, to_drain};
 use weft_compose::watch::{Container, Progress};
+use weft_model::command;
 use weft_model::compose::{EndingRequest, Replica};
 use weft_model::objects::Drained;
 
 use super::docker;
+use super::list::project_state;
+use super::waiting::{Deferred, may_defer};
 use crate::remote::AWAITS_REPLICAS_VARIABLE;
 use crate::show::warn_if_unconfirmed;
 
@@ -87,8 +90,37 @@ impl<'a> Replicas<'a> {
 
     /// Drains those of the `ending` containers, given by id, whose clients get another replica.
     pub(super) fn drain(&self, ending: &BTreeSet<&str>) -> Result<()> {
-        let all = self.await_substitutes(ending)?;
-        let drained = to_drain(&all, ending);
+        let all = self.await_substitutes(ending, &BTreeSet::new())?;
+        self.drain_among(&all, ending)
+    }
+
+    /// Like [`Self::drain`], for an update. It fails instead of ending the last good replica among
+    /// the `replaced` containers, which are a part of `ending`.
+    pub(super) fn drain_for_update(
+        &self,
+        ending: &BTreeSet<&str>,
+        replaced: &BTreeSet<&str>,
+    ) -> Result<()> {
+        let all = self.await_substitutes(ending, replaced)?;
+        self.drain_among(&all, ending)
+    }
+
+    /// Returns the service and the other host of [`last_good`].
+    pub(super) fn last_good(
+        &self,
+        all: &[Replica],
+        replaced: &BTreeSet<&str>,
+    ) -> Result<Option<(String, String)>> {
+        if replaced.is_empty() {
+            return Ok(None);
+        }
+        let state = project_state(self.client, self.project)?;
+        let found = last_good(all, replaced, &state);
+        Ok(found.map(|(service, host)| (service.to_owned(), host.to_string())))
+    }
+
+    fn drain_among(&self, all: &[Replica], ending: &BTreeSet<&str>) -> Result<()> {
+        let drained = to_drain(all, ending);
         if drained.is_empty() {
             return Ok(());
         }
@@ -108,17 +140,36 @@ impl<'a> Replicas<'a> {
 
     /// Waits while the only substitute of an `ending` container is still starting, as after the same
     /// command on another host. Returns the project's containers.
-    fn await_substitutes(&self, ending: &BTreeSet<&str>) -> Result<Vec<Replica>> {
+    fn await_substitutes(
+        &self,
+        ending: &BTreeSet<&str>,
+        replaced: &BTreeSet<&str>,
+    ) -> Result<Vec<Replica>> {
         let begin = Instant::now();
         let mut awaited = BTreeSet::new();
         loop {
             let all = self.current()?;
+            let last_good = self.last_good(&all, replaced)?;
+            if may_defer()
+                && let Some((service, host)) = &last_good
+            {
+                return Err(Deferred(format!("{service} on {host} to serve")).into());
+            }
+
             let services = at_risk(&all, ending);
             let starting = services
                 .iter()
                 .filter_map(|(service, hosts)| Some((*service, hosts.starting.first()?)));
             let starting: Vec<_> = starting.collect();
             if starting.is_empty() || begin.elapsed() >= self.timeout {
+                if let Some((service, host)) = last_good {
+                    bail!(
+                        "{service} does not serve on {host}, so this host keeps the last good \
+                         replica; update {host} first, or accept an outage by running here: {}",
+                        command!("weft compose stop").operand(&service)
+                    );
+                }
+
                 // An awaited replica can also have exited.
                 let unserved = services
                     .iter()

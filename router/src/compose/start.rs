@@ -185,15 +185,10 @@ impl<'a> Start<'a> {
                 return Ok(code);
             }
         }
-        if plan.elsewhere.is_empty() {
-            let prepared = self.update(&plan).prepare(&lasting, &request.selected)?;
-            let words = match prepared.is_current {
-                true => self.without_dependencies(&request, &plan.here),
-                false => self.arguments.command.clone(),
-            };
-            return self.update(&plan).finish(&prepared, &words);
-        }
-        let result = self.start_beside_others(&request, &plan, &state);
+        let result = match plan.elsewhere.is_empty() {
+            true => self.start_alone(&request, &plan),
+            false => self.start_beside_others(&request, &plan, &state),
+        };
         if result.as_ref().is_err_and(|error| error.is::<Deferred>())
             && let Some(code) = self.keep_claims(&plan)?
         {
@@ -333,6 +328,17 @@ impl<'a> Start<'a> {
             eprintln!("weft: note: {container} can't start until it is recreated: {why}");
         }
         Ok(())
+    }
+
+    /// Runs a command that needs no service of another host.
+    fn start_alone(&self, request: &Request<'a>, plan: &Plan<'a>) -> Result<ExitCode> {
+        let update = self.update(plan);
+        let prepared = update.prepare(&plan.lasting(), &request.selected)?;
+        let words = match prepared.is_current {
+            true => self.without_dependencies(request, &plan.here),
+            false => self.arguments.command.clone(),
+        };
+        update.finish(&prepared, &words)
     }
 
     /// Runs Compose for the services here only, once those on other hosts are ready.

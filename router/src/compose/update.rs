@@ -75,7 +75,9 @@ impl<'a> Update<'a> {
         };
         let before = prepared.replicas.before.clone();
         let is_partial = self.starts() && self.with_dependencies(services).len() > services.len();
-        if !is_partial && !self.may_protect(&before, services) {
+        let all: Vec<&Replica> = before.iter().collect();
+        let last_good = prepared.replicas.last_good(&before, &self.replaced(&all))?;
+        if !is_partial && last_good.is_none() && !self.may_protect(&before, services) {
             return Ok(prepared);
         }
         if self.arguments.is_dry_run() {
@@ -105,7 +107,9 @@ impl<'a> Update<'a> {
                 // This only prints the notes.
                 self.starts_first(name, &before, &ending);
             }
-            prepared.replicas.drain(&ids(&ending))?;
+            prepared
+                .replicas
+                .drain_for_update(&ids(&ending), &self.replaced(&ending))?;
             return Ok(prepared);
         }
 
@@ -136,6 +140,15 @@ impl<'a> Update<'a> {
     /// Whether the command is an `up` that starts containers.
     fn starts(&self) -> bool {
         self.kind == StartKind::Up && !self.arguments.has(&["--no-start"])
+    }
+
+    /// Returns the ids of those `ending` containers that get a successor.
+    fn replaced<'r>(&self, ending: &[&'r Replica]) -> BTreeSet<&'r str> {
+        let can_replace = matches!(self.kind, StartKind::Up | StartKind::Create);
+        let replaced = ending.iter().filter(|one| {
+            can_replace && self.here.contains(&&one.service) && self.wanted_count(&one.service) > 0
+        });
+        replaced.map(|one| one.id.as_str()).collect()
     }
 
     fn is_detached(&self) -> bool {

@@ -39,9 +39,9 @@ fn goal_text(goal: Goal) -> &'static str {
 /// The command has ended early, so that `weft --on` can first run it on the other hosts.
 #[derive(Debug, thiserror::Error)]
 #[error("the other hosts go first, because this one needs {0}")]
-pub(super) struct Deferred(String);
+pub(super) struct Deferred(pub(super) String);
 
-fn may_defer() -> bool {
+pub(super) fn may_defer() -> bool {
     std::env::var_os(MAY_DEFER_VARIABLE).is_some()
 }
 

@@ -80,7 +80,9 @@ impl Executor<'_> {
         let update = self.update;
         let mut restarted = restarting(update.model, &self.replicas.before, services, replaced);
         restarted.retain(|one| ending.iter().all(|other| other.service != one.service));
-        self.replicas.drain(&(&ids(ending) | &ids(&restarted)))?;
+        let drained = &ids(ending) | &ids(&restarted);
+        self.replicas
+            .drain_for_update(&drained, &update.replaced(ending))?;
 
         let mut forced = services.to_vec();
         forced.retain(|name| self.forced.contains(name));

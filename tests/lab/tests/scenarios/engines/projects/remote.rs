@@ -83,10 +83,16 @@ fn broken_update_never_reaches_the_second_host() {
 
     let id = || h2.sh("docker ps -q").ok();
     let before = id();
-    for _ in 0..2 {
-        fails(&up(&laptop, &[&h1, &h2], broken), "no database");
+    for hosts in [[&h1, &h2], [&h1, &h2], [&h2, &h1]] {
+        fails(&up(&laptop, &hosts, broken), "no database");
         assert_eq!(id(), before);
     }
+    let by_hand = h2.sh("cd /srv/shop; weft compose --dependency-timeout 2s up -d");
+    fails(&by_hand, "update h1 first");
+    assert_eq!(id(), before);
+
+    up(&laptop, &[&h2, &h1], "BEFORE=true").ok();
+    assert_ne!(id(), before);
 }
 
 #[test]
