@@ -38,7 +38,6 @@ use weft_client::Client;
 use weft_compose::arguments::{Arguments, StartKind, Verb};
 use weft_host::config::typed::{self, TimeError};
 
-use crate::remote::DEFERRED_STATUS;
 use program::Compose;
 use update::ComposeFailed;
 use waiting::Deferred;
@@ -113,7 +112,7 @@ pub(crate) fn run(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCod
     match run_verb(args, client) {
         Err(error) if error.is::<Deferred>() => {
             eprintln!("weft: {error}");
-            Ok(DEFERRED_STATUS.into())
+            Ok(error.downcast::<Deferred>()?.status().into())
         }
         result => result.or_else(|error| Ok(error.downcast::<ComposeFailed>()?.0)),
     }

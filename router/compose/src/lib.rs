@@ -9,7 +9,7 @@
 //! | `plan.rs`, `constraints.rs`, `definitions.rs`, `storage.rs` | which services start here, and what the user must know |
 //! | `dependencies.rs`, `verdict.rs` | which services on other hosts to wait for, and until when |
 //! | `replicas.rs`, `start_first.rs` | which containers to drain, and whether a new one may run beside the old one |
-//! | `steps.rs`, `watch.rs` | the order of an update, and whether a new container works |
+//! | `stages.rs`, `steps.rs`, `watch.rs` | the order of an update, and whether a new container works |
 //! | `ledger.rs`, `mounts.rs` | which services belong to this host, and which copies its clients use |
 //! | `state.rs`, `rows.rs`, `warning.rs` | a project's services on all hosts |
 
@@ -37,6 +37,7 @@ mod renumber;
 pub mod replicas;
 pub mod rows;
 pub mod services;
+pub mod stages;
 pub mod start_first;
 pub mod state;
 pub mod steps;

@@ -75,6 +75,11 @@ impl Container {
         uptime.unwrap_or_default()
     }
 
+    /// Whether it has crashed, and has not run for the time `monitor` since then.
+    pub fn is_unproven(&self, monitor: Duration, now: SystemTime) -> bool {
+        self.restart_count > 0 && self.uptime(now) < monitor
+    }
+
     /// `first` is this container when the watch began, and `replica` the daemon's view of it.
     /// `before` are the project's containers before the command.
     pub fn progress(

@@ -153,7 +153,7 @@ impl<'a> Replicas<'a> {
             if may_defer()
                 && let Some((service, host)) = &last_good
             {
-                return Err(Deferred(format!("{service} on {host} to serve")).into());
+                return Err(Deferred::Needs(format!("{service} on {host} to serve")).into());
             }
 
             let services = at_risk(&all, ending);

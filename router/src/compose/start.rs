@@ -185,10 +185,15 @@ impl<'a> Start<'a> {
                 return Ok(code);
             }
         }
-        let result = match plan.elsewhere.is_empty() {
-            true => self.start_alone(&request, &plan),
-            false => self.start_beside_others(&request, &plan, &state),
+        let all = match request.with_dependencies {
+            true => &candidates,
+            false => &request.selected,
         };
+        let done = self.update(&plan).run_stage(all, &request.selected);
+        let result = done.and_then(|done| match plan.elsewhere.is_empty() && done.is_empty() {
+            true => self.start_alone(&request, &plan),
+            false => self.start_beside_others(&request, &plan, &state, &done),
+        });
         if result.as_ref().is_err_and(|error| error.is::<Deferred>())
             && let Some(code) = self.keep_claims(&plan)?
         {
@@ -341,12 +346,14 @@ impl<'a> Start<'a> {
         update.finish(&prepared, &words)
     }
 
-    /// Runs Compose for the services here only, once those on other hosts are ready.
+    /// Runs Compose for the services here only, once those on other hosts are ready. Earlier stages
+    /// have started the services in `done`.
     fn start_beside_others(
         &self,
         request: &Request<'a>,
         plan: &Plan<'a>,
         state: &ProjectState,
+        done: &[&String],
     ) -> Result<ExitCode> {
         for name in &plan.elsewhere {
             match rows_of(state, name).next() {
@@ -370,6 +377,10 @@ impl<'a> Start<'a> {
             && !self.arguments.has(&["--no-start", "--no-deps"])
             && !self.arguments.is_dry_run();
         let mut last = plan.here.clone();
+        last.retain(|name| !done.contains(name));
+        if last.is_empty() {
+            return Ok(ExitCode::SUCCESS);
+        }
         let mut earliest = None;
         if waits {
             let waiter = Waiter {
@@ -384,7 +395,7 @@ impl<'a> Start<'a> {
                 waiter.wait(awaited)
             };
 
-            let first = self.first(request, plan, state);
+            let first = self.first(request, plan, state, &last);
             for name in &first {
                 wait_before(&[name])?;
                 let prepared = self.update(plan).prepare(&[name], &[])?;
@@ -407,6 +418,7 @@ impl<'a> Start<'a> {
         }
 
         let mut prepared = self.update(plan).prepare(&last, &request.selected)?;
+        prepared.leave_out(done);
         if let Some(first) = earliest {
             prepared.continue_from(first);
         }
@@ -469,15 +481,16 @@ impl<'a> Start<'a> {
         flags
     }
 
-    /// Returns the services that start by commands of their own, before the user's.
+    /// Returns those of `services` that start by commands of their own, before the user's.
     fn first(
         &self,
         request: &Request<'a>,
         plan: &Plan<'a>,
         state: &ProjectState,
+        services: &[&'a String],
     ) -> Vec<&'a String> {
         // While this host waits, the other hosts may be waiting too.
-        let mut awaited = awaited(self.model, &plan.here).into_iter();
+        let mut awaited = awaited(self.model, services).into_iter();
         let must_wait = awaited.any(|(name, wanted)| verdict(state, name, wanted) != Verdict::Met);
         let needed = if must_wait {
             plan.needed_elsewhere(self.model)
@@ -489,10 +502,10 @@ impl<'a> Start<'a> {
         let affects_named = ["--force-recreate", "--renew-anon-volumes", "-V"];
         let is_separate = !self.arguments.operands.is_empty()
             && (self.kind != StartKind::Up || self.arguments.has(&affects_named));
-        let mut first = plan.here.clone();
+        let mut first = services.to_vec();
         first.retain(|name| needed.contains(name) || (is_separate && !request.names(name)));
         self.model.sort_by_depth(&mut first);
-        if first.len() == plan.here.len() {
+        if first.len() == services.len() {
             // Without a service, the user's command would start all.
             first.pop();
         }

@@ -6,6 +6,7 @@
 //! ```
 
 mod overlap;
+mod stage;
 mod steps;
 
 use std::collections::BTreeSet;
@@ -67,6 +68,17 @@ impl<'a> Update<'a> {
         services: &[&String],
         selected: &[&String],
     ) -> Result<Prepared<'a>> {
+        let is_partial = self.with_dependencies(services).len() > services.len();
+        self.prepare_with(services, selected, is_partial)
+    }
+
+    /// With `must_create`, the result [is current](Prepared::is_current), except in a dry run.
+    fn prepare_with(
+        &self,
+        services: &[&String],
+        selected: &[&String],
+        must_create: bool,
+    ) -> Result<Prepared<'a>> {
         let mut prepared = Prepared {
             replicas: Replicas::read(self.client, &self.model.name, self.arguments, self.timeout)?,
             spent: Vec::new(),
@@ -74,10 +86,9 @@ impl<'a> Update<'a> {
             is_current: false,
         };
         let before = prepared.replicas.before.clone();
-        let is_partial = self.starts() && self.with_dependencies(services).len() > services.len();
         let all: Vec<&Replica> = before.iter().collect();
         let last_good = prepared.replicas.last_good(&before, &self.replaced(&all))?;
-        if !is_partial && last_good.is_none() && !self.may_protect(&before, services) {
+        if !must_create && last_good.is_none() && !self.may_protect(&before, services) {
             return Ok(prepared);
         }
         if self.arguments.is_dry_run() {
@@ -102,7 +113,7 @@ impl<'a> Update<'a> {
         let forced: Vec<&String> = services.iter().filter(is_forced).copied().collect();
         let ending = self.ending(&before, services, &forced)?;
         let steps = Steps::new(self.model, services, &ending, self.is_detached());
-        if !self.starts() || (steps.early.is_empty() && !is_partial) {
+        if !self.starts() || (steps.early.is_empty() && !must_create) {
             for name in services {
                 // This only prints the notes.
                 self.starts_first(name, &before, &ending);
@@ -393,6 +404,11 @@ impl Prepared<'_> {
     /// Compares the containers at the end with those before an earlier step of the command.
     pub(super) fn continue_from(&mut self, earlier: Self) {
         self.replicas = earlier.replicas;
+    }
+
+    /// Keeps the user's command from starting these services a second time.
+    pub(super) fn leave_out(&mut self, services: &[&String]) {
+        self.jobs.extend(services.iter().copied().cloned());
     }
 
     /// Removes the jobs from a command, and switches its spent flags off. Of two values, Compose

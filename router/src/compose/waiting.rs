@@ -13,7 +13,7 @@ use weft_model::command;
 use weft_model::compose::ProjectState;
 
 use super::list::project_state;
-use crate::remote::MAY_DEFER_VARIABLE;
+use crate::remote::{DEFERRED_STATUS, MAY_DEFER_VARIABLE, NEXT_STAGE_STATUS};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval for repeating what the command waits for.
@@ -38,8 +38,21 @@ fn goal_text(goal: Goal) -> &'static str {
 
 /// The command has ended early, so that `weft --on` can first run it on the other hosts.
 #[derive(Debug, thiserror::Error)]
-#[error("the other hosts go first, because this one needs {0}")]
-pub(super) struct Deferred(pub(super) String);
+pub(super) enum Deferred {
+    #[error("the other hosts go first, because this one needs {0}")]
+    Needs(String),
+    #[error("the other services follow once all hosts have come this far")]
+    Stage,
+}
+
+impl Deferred {
+    pub(super) fn status(&self) -> u8 {
+        match self {
+            Self::Needs(_) => DEFERRED_STATUS,
+            Self::Stage => NEXT_STAGE_STATUS,
+        }
+    }
+}
 
 pub(super) fn may_defer() -> bool {
     std::env::var_os(MAY_DEFER_VARIABLE).is_some()
@@ -99,7 +112,7 @@ impl Waiter<'_> {
                         continue;
                     }
                     verdict if may_defer() && needs_command(&state, service, verdict) => {
-                        return Err(Deferred(text).into());
+                        return Err(Deferred::Needs(text).into());
                     }
                     Verdict::Failed => format!("can't wait for {text}, because it has failed"),
                     Verdict::Pending if start.elapsed() >= self.timeout => {

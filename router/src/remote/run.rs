@@ -36,6 +36,10 @@ pub(crate) const MAY_DEFER_VARIABLE: &str = "WEFT_MAY_DEFER";
 pub(crate) const AWAITS_REPLICAS_VARIABLE: &str = "WEFT_AWAITS_REPLICAS";
 /// `EX_TEMPFAIL` of sysexits.h: the command is to run again after the other hosts.
 pub(crate) const DEFERRED_STATUS: u8 = 75;
+/// Number of the stage whose part a command is to do, from 0. A command that ignores it does all.
+pub(crate) const STAGE_VARIABLE: &str = "WEFT_STAGE";
+/// The command is to run again with the next stage, once all hosts have finished this one.
+pub(crate) const NEXT_STAGE_STATUS: u8 = 76;
 /// How often a host may defer before it has to wait. A round starts one level of dependencies.
 const MAX_DEFERRALS: usize = 8;
 
@@ -46,7 +50,7 @@ pub(crate) struct RunRequest {
     /// Standard input for each host.
     pub(crate) input: Option<String>,
     pub(crate) json: bool,
-    /// The command understands [`MAY_DEFER_VARIABLE`].
+    /// The command understands [`MAY_DEFER_VARIABLE`] and [`STAGE_VARIABLE`].
     pub(crate) can_defer: bool,
     /// The command understands [`AWAITS_REPLICAS_VARIABLE`].
     pub(crate) restarts_replicas: bool,
@@ -115,7 +119,7 @@ pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
     let replay = Replay::default();
     let awaits = request
         .restarts_replicas
-        .then_some(AWAITS_REPLICAS_VARIABLE);
+        .then(|| format!("{AWAITS_REPLICAS_VARIABLE}=1"));
     if let [host] = &request.hosts[..] {
         let switches = awaits.into_iter().collect();
         let output = run_on(host, request, &replay, switches).with_context(|| host.clone())?;
@@ -125,20 +129,36 @@ pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
     let mut rows = Vec::new();
     let mut status = 0;
     let mut queue: VecDeque<_> = request.hosts.iter().map(|host| (host, 0)).collect();
-    while let Some((host, deferrals)) = queue.pop_front() {
+    let mut stage = 0;
+    let mut next_stage = VecDeque::new();
+    loop {
+        if queue.is_empty() {
+            queue = std::mem::take(&mut next_stage);
+            stage += 1;
+        }
+        let Some((host, deferrals)) = queue.pop_front() else {
+            break;
+        };
+
         if !request.json {
             show::line(&format!("==> {host} <=="));
         }
         let may_defer = request.can_defer && !queue.is_empty() && deferrals < MAX_DEFERRALS;
-        let switches = may_defer
-            .then_some(MAY_DEFER_VARIABLE)
-            .into_iter()
-            .chain(awaits)
-            .collect();
+        let mut switches: Vec<String> = awaits.iter().cloned().collect();
+        switches.extend(may_defer.then(|| format!("{MAY_DEFER_VARIABLE}=1")));
+        switches.extend(
+            request
+                .can_defer
+                .then(|| format!("{STAGE_VARIABLE}={stage}")),
+        );
         let result = run_on(host, request, &replay, switches);
         status = result.as_ref().map_or(1, status_of);
         if may_defer && status == DEFERRED_STATUS {
             queue.push_back((host, deferrals + 1));
+            continue;
+        }
+        if request.can_defer && status == NEXT_STAGE_STATUS {
+            next_stage.push_back((host, 0));
             continue;
         }
 
@@ -153,8 +173,11 @@ pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
 
         if status != 0 {
             let why = error.unwrap_or_else(|| format!("exit status {status}"));
-            let rest: Vec<&str> = queue.iter().map(|(host, _)| host.as_str()).collect();
-            let has_begun = queue.iter().any(|(_, deferrals)| *deferrals > 0);
+            let has_begun = stage > 0
+                || !next_stage.is_empty()
+                || queue.iter().any(|(_, deferrals)| *deferrals > 0);
+            let rest = next_stage.iter().chain(&queue);
+            let rest: Vec<&str> = rest.map(|(host, _)| host.as_str()).collect();
             let verb = if has_begun { "finish" } else { "run" };
             match rest.join(",").as_str() {
                 "" => eprintln!("weft: {host}: {why}"),
@@ -170,12 +193,12 @@ pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
     Ok(status.into())
 }
 
-/// `switches` are environment variables to set.
+/// `switches` are environment variables to set, each with its value.
 fn run_on(
     name: &str,
     request: &RunRequest,
     replay: &Replay,
-    mut switches: Vec<&str>,
+    mut switches: Vec<String>,
 ) -> Result<Output> {
     let has_terminal = request.has_terminal();
     let ssh = Ssh::new()?;
@@ -199,11 +222,11 @@ fn run_on(
     };
     let mut words = ["sh", "-c", &script, "sh"].map(OsString::from).to_vec();
     if has_terminal && !show::has_colours() {
-        switches.push("NO_COLOR");
+        switches.push("NO_COLOR=1".to_owned());
     }
     if !switches.is_empty() {
         words.push("env".into());
-        words.extend(switches.iter().map(|name| format!("{name}=1").into()));
+        words.extend(switches.into_iter().map(OsString::from));
     }
     words.push(weft.into());
     words.extend(request.words.iter().cloned());

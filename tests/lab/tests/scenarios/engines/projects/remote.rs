@@ -107,6 +107,47 @@ fn release_that_crashes_within_monitor_stays_on_the_first_host() {
     let id = || h2.sh("docker ps -q").ok();
     let before = id();
     let broken = "MONITOR=1m\nTHEN='sleep 8; echo out of memory; exit 3'";
-    fails(&up(&laptop, &[&h1, &h2], broken), "out of memory");
-    assert_eq!(id(), before);
+    for hosts in [[&h1, &h2], [&h2, &h1]] {
+        fails(&up(&laptop, &hosts, broken), "out of memory");
+        assert_eq!(id(), before);
+    }
+}
+
+#[test]
+fn job_on_the_last_host_runs_once_and_before_the_new_code() {
+    let file = "
+x-app: &app { image: app, stop_signal: SIGKILL, environment: [VERSION] }
+x-two: &two { placement: { constraints: [node.hostname == h2] } }
+services:
+  db: { image: app, stop_signal: SIGKILL, deploy: *two }
+  migrate:
+    <<: *app
+    entrypoint: [sh, -c, 'echo migrating; exit ${STATUS:-0}']
+    depends_on: [db]
+    deploy: *two
+  web:
+    <<: *app
+    depends_on: { migrate: { condition: service_completed_successfully } }
+    deploy: { mode: global }";
+    let (_lab, laptop, [h1, h2]) = cluster("compose-on-job", file);
+    let hosts = [&h1, &h2];
+    let time = |server: &Server, field: &str, service: &str| {
+        let inspect = format!("docker inspect -f '{{{{.State.{field}}}}}' shop-{service}-1");
+        server.sh(&inspect).ok()
+    };
+    let starts = || hosts.map(|server| time(server, "StartedAt", "web"));
+    up(&laptop, &hosts, "VERSION=1").ok();
+    let before = starts();
+
+    fails(&up(&laptop, &hosts, "VERSION=2\nSTATUS=3"), "status 3");
+    assert_eq!(starts(), before);
+
+    up(&laptop, &hosts, "VERSION=2").ok();
+    let migrated = time(&h2, "FinishedAt", "migrate");
+    let after = starts();
+    assert!(after.iter().all(|start| *start > migrated));
+    assert_eq!(h2.sh("docker logs shop-migrate-1").ok(), "migrating");
+
+    up(&laptop, &[&h2, &h1], "VERSION=2").ok();
+    assert_eq!(starts(), after);
 }
