@@ -23,6 +23,8 @@ pub struct Model {
     pub networks: BTreeMap<String, Network>,
     /// By their keys in the file.
     volumes: BTreeMap<String, Value>,
+    secrets: BTreeMap<String, Value>,
+    configs: BTreeMap<String, Value>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -207,6 +209,19 @@ impl Model {
             kind,
             Some("nfs" | "nfs4" | "cifs" | "smb3" | "ceph" | "glusterfs")
         )
+    }
+
+    /// Returns the host's files that a service gets as secrets or configs.
+    pub fn files_of(&self, name: &str) -> Vec<&Path> {
+        let kinds = [("secrets", &self.secrets), ("configs", &self.configs)];
+        let files = kinds.into_iter().flat_map(|(kind, defined)| {
+            let used = self.services[name].source[kind]
+                .as_array()
+                .into_iter()
+                .flatten();
+            used.filter_map(move |one| defined.get(one["source"].as_str()?)?["file"].as_str())
+        });
+        files.map(Path::new).collect()
     }
 
     /// Returns the dependencies of a service that the project has.

@@ -1,5 +1,6 @@
 //! Decides which containers a command watches, and whether one of them works. No I/O.
 
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use serde::Deserialize;
@@ -19,12 +20,30 @@ pub struct Container {
     name: String,
     restart_count: u64,
     pub state: State,
+    pub mounts: Vec<Mounted>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Mounted {
+    pub source: PathBuf,
+    pub destination: PathBuf,
+}
+
+/// How a running container's file relates to the host's file that it was mounted from.
+#[derive(Clone, Copy, Debug)]
+pub enum MountedFile {
+    /// The host's path leads to another file now.
+    Replaced { has_same_content: bool },
+    /// It is the same file, or the container's file can't be read.
+    Changed(SystemTime),
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct State {
     status: String,
+    pub pid: u32,
     exit_code: i32,
     started_at: String,
     health: Option<Health>,
@@ -78,6 +97,14 @@ impl Container {
     /// Whether it has crashed, and has not run for the time `monitor` since then.
     pub fn is_unproven(&self, monitor: Duration, now: SystemTime) -> bool {
         self.restart_count > 0 && self.uptime(now) < monitor
+    }
+
+    /// Whether it has started with another content of this file.
+    pub fn has_outdated(&self, file: MountedFile) -> bool {
+        match file {
+            MountedFile::Replaced { has_same_content } => !has_same_content,
+            MountedFile::Changed(at) => self.started().is_some_and(|started| started < at),
+        }
     }
 
     /// `first` is this container when the watch began, and `replica` the daemon's view of it.
@@ -143,6 +170,16 @@ mod tests {
         assert_eq!(progress(&[]), Progress::Finished);
         assert_eq!(progress(&[web("2", &[])]), Progress::Finished);
         assert!(matches!(progress(&[web("1", &[])]), Progress::Failed(_)));
+    }
+
+    #[test]
+    fn file_is_outdated_if_it_has_changed_since_the_start() {
+        let is_outdated = |file| container("running", 0, 0).has_outdated(file);
+        let changed =
+            |secs| MountedFile::Changed(SystemTime::UNIX_EPOCH + Duration::from_secs(secs));
+        let replaced = |has_same_content| MountedFile::Replaced { has_same_content };
+        let files = [changed(59), changed(61), replaced(true), replaced(false)];
+        assert_eq!(files.map(is_outdated), [false, true, false, true]);
     }
 
     #[test]

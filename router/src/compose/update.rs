@@ -5,6 +5,7 @@
 //!                                    \--> for each dependency: replace, start, wait --/
 //! ```
 
+mod files;
 mod overlap;
 mod stage;
 mod steps;
@@ -26,6 +27,7 @@ use weft_model::compose::Replica;
 use super::docker;
 use super::program::Compose;
 use super::replicas::{Replicas, is_awaited};
+use files::with_outdated_files;
 use steps::Executor;
 
 /// Flags that recreate the selected services although they are up to date.
@@ -86,6 +88,11 @@ impl<'a> Update<'a> {
             is_current: false,
         };
         let before = prepared.replicas.before.clone();
+        let outdated = match self.starts() && !self.arguments.has(&["--no-recreate"]) {
+            true => with_outdated_files(self.model, services)?,
+            false => Vec::new(),
+        };
+        let must_create = must_create || !outdated.is_empty();
         let all: Vec<&Replica> = before.iter().collect();
         let last_good = prepared.replicas.last_good(&before, &self.replaced(&all))?;
         if !must_create && last_good.is_none() && !self.may_protect(&before, services) {
@@ -107,6 +114,7 @@ impl<'a> Update<'a> {
             prepared.spent.push("--build");
         }
         let is_forced = |name: &&&String| match selected.contains(name) {
+            _ if outdated.contains(name) => true,
             true => self.arguments.has(&FORCING),
             false => self.arguments.has(&[FORCING_DEPENDENCIES]),
         };

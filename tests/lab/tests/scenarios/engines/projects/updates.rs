@@ -383,3 +383,32 @@ fn unchanged_dependent_stays_and_old_code_serves_until_the_job_has_ended() {
     let lab = &engines.scene.lab;
     lab.wait("v2", 30, || project.finds("proxy", "web") == "v2");
 }
+
+#[test]
+fn container_is_recreated_only_if_the_file_of_its_secret_has_changed() {
+    let engines = two_hosts("updates-secret");
+    let file = "services:
+  db: { image: server, command: db }
+  web: { image: server, command: web, secrets: [key], depends_on: [db] }
+secrets: { key: { file: ./key } }";
+    let project = Project::new(&engines.scene.h1, "shop", file);
+    let id = || project.run("docker compose ps -q web").ok();
+    project.run("echo a >key; weft compose up -d").ok();
+
+    for (change, is_recreated, content) in [
+        ("echo b >new; mv new key", true, "b"),
+        ("echo c >key", true, "c"),
+        ("echo c >new; mv new key", false, "c"),
+    ] {
+        let before = id();
+        project.run(&format!("{change}; weft compose up -d")).ok();
+        let read = project
+            .run("docker exec shop-web-1 cat /run/secrets/key")
+            .ok();
+        assert_eq!(
+            (id() != before, &*read),
+            (is_recreated, content),
+            "{change}"
+        );
+    }
+}
