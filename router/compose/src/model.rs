@@ -348,6 +348,13 @@ impl Service {
         always_restarts || has_check || !self.ports.is_empty() || self.rest.contains_key("expose")
     }
 
+    /// Whether its `pull_policy` depends on the time, as `daily` does. Unknown policies count too.
+    pub fn pulls_periodically(&self) -> bool {
+        let fixed = ["always", "never", "build", "missing", "if_not_present"];
+        let policy = self.source["pull_policy"].as_str();
+        policy.is_some_and(|policy| !fixed.contains(&policy))
+    }
+
     pub fn is_in_host_network(&self) -> bool {
         self.network_mode.as_deref() == Some("host")
     }

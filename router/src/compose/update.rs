@@ -110,7 +110,7 @@ impl<'a> Update<'a> {
             return Ok(prepared);
         }
 
-        if self.get_images(services)? {
+        if self.get_images(services, &before)? {
             prepared.spent.push("--build");
         }
         let is_forced = |name: &&&String| match selected.contains(name) {
@@ -223,7 +223,7 @@ impl<'a> Update<'a> {
 
     /// Builds and pulls as the command would, because a new image replaces containers. Returns
     /// whether it has built.
-    fn get_images(&self, services: &[&String]) -> Result<bool> {
+    fn get_images(&self, services: &[&String], before: &[Replica]) -> Result<bool> {
         let flag = self
             .arguments
             .values(&["--pull"])
@@ -242,6 +242,20 @@ impl<'a> Update<'a> {
             // The user's command reports an image that is missing.
             let pull = ["pull", "--ignore-pull-failures", "--policy=always"];
             self.run(&[&pull[..], &pulled].concat())?;
+        }
+
+        // Only `up` knows whether such a pull is due. With these flags, it changes no container.
+        let mut periodic = Vec::new();
+        for name in names.clone() {
+            let count = before.iter().filter(|one| one.service == name).count();
+            if flag.is_none() && count > 0 && self.model.services[name].pulls_periodically() {
+                periodic.extend([format!("--scale={name}={count}"), name.to_owned()]);
+            }
+        }
+        if !periodic.is_empty() {
+            let up = ["up", "--no-start", "--no-recreate", "--no-deps"].map(String::from);
+            let flags = self.arguments.written(&["--no-build", "--quiet-pull"]);
+            self.run(&[&up[..], &flags, &periodic].concat())?;
         }
 
         let builds_all = self.arguments.has(&["--build"]);

@@ -55,6 +55,12 @@ fn unnoticed(engines: &Engines, action: impl FnOnce()) {
     }
 }
 
+/// Whether the host's Compose accepts a file. Debian's lacks the newer keys.
+fn is_accepted(engines: &Engines, file: &str) -> bool {
+    let project = Project::new(&engines.scene.h1, "trial", file);
+    project.run("docker compose config").is_ok()
+}
+
 fn spawn(project: &Project, line: &str) -> Spawned {
     let shell = project.shell(line);
     project
@@ -411,4 +417,61 @@ secrets: { key: { file: ./key } }";
             "{change}"
         );
     }
+}
+
+/// Offers the image `server` with the entrypoint `$ENTRYPOINT` as `app:v.json`, in the directory of
+/// a static registry. The server derives the media type from the name `v.json`.
+const PUBLISH: &str = r#"id=$(docker create --entrypoint "$ENTRYPOINT" server v1); docker commit $id next; docker rm $id
+    rm -rf saved; mkdir -p saved v2/app/blobs v2/app/manifests; docker save next | tar -xC saved; docker rmi next
+    blob() {
+        sum=sha256:$(sha256sum <saved/$2 | cut -c -64); cp saved/$2 v2/app/blobs/$sum
+        echo "{\"mediaType\": \"$type.$1\", \"digest\": \"$sum\", \"size\": $(wc -c <saved/$2)}"
+    }
+    type=application/vnd.docker; manifest=$type.distribution.manifest.v2+json
+    config=$(blob container.image.v1+json $(cut -d '"' -f 4 saved/manifest.json))
+    layers=$(for layer in $(sed 's/.*"Layers":.//; s/].*//; s/[",]/ /g' saved/manifest.json); do
+        blob image.rootfs.diff.tar.gzip $layer; done | paste -sd ,)
+    echo "{\"schemaVersion\": 2, \"mediaType\": \"$manifest\", \"config\": $config, \"layers\": [$layers]}" \
+        >v2/app/manifests/v.json
+    by_digest=v2/app/manifests/sha256:$(sha256sum <v2/app/manifests/v.json | cut -c -64)
+    mkdir $by_digest; cp v2/app/manifests/v.json $by_digest
+    echo {} >v2/v.json; printf 'I:v.json\n.json:%s\n' $manifest >httpd.conf"#;
+
+#[test]
+fn broken_image_from_a_pull_policy_leaves_the_old_container() {
+    let engines = two_hosts("updates-pull");
+    let file = |policy: &str| {
+        format!(
+            "services: {{ web: {{ image: '127.0.0.1:5000/app:v.json', pull_policy: {policy},
+            deploy: {{ update_config: {{ order: start-first, monitor: 1s }} }} }} }}"
+        )
+    };
+    let policy = if is_accepted(&engines, &file("every_1s")) {
+        "every_1s"
+    } else {
+        "always"
+    };
+    let project = Project::new(&engines.scene.h1, "shop", &file(policy));
+    project.run(&format!("ENTRYPOINT=serve; {PUBLISH}")).ok();
+    let httpd = "busybox httpd -f -p 5000 -h /srv -c /srv/httpd.conf";
+    let registry =
+        format!("docker run -d --network host -v $PWD:/srv --entrypoint '' server {httpd}");
+    project.run(&registry).ok();
+    engines.scene.lab.wait("the registry answers", 30, || {
+        project
+            .run("docker exec $(docker ps -q) busybox wget -qO- 127.0.0.1:5000/v2/")
+            .is_ok()
+    });
+    project.run("weft compose up -d").ok();
+
+    let id = || project.run("docker compose ps -q").ok();
+    let before = id();
+    project.run(&format!("ENTRYPOINT=false; {PUBLISH}")).ok();
+    engines.scene.lab.wait("the pull is due", 30, || {
+        project
+            .run("weft compose up -d")
+            .stderr
+            .contains("keeps the old containers")
+    });
+    assert_eq!(id(), before);
 }
