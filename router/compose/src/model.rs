@@ -25,6 +25,9 @@ pub struct Model {
     volumes: BTreeMap<String, Value>,
     secrets: BTreeMap<String, Value>,
     configs: BTreeMap<String, Value>,
+    /// See [`Self::separate_providers`].
+    #[serde(skip)]
+    pub providers: BTreeMap<String, Service>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -209,6 +212,34 @@ impl Model {
             kind,
             Some("nfs" | "nfs4" | "cifs" | "smb3" | "ceph" | "glusterfs")
         )
+    }
+
+    /// Moves the services with a `provider` out of `services`. They have no containers, so no host
+    /// has them. Compose must run them wherever it creates a dependent, to get its variables.
+    pub fn separate_providers(&mut self) {
+        let all = std::mem::take(&mut self.services).into_iter();
+        (self.providers, self.services) =
+            all.partition(|(_, one)| !one.source["provider"].is_null());
+    }
+
+    /// Returns the providers that these services depend on.
+    pub fn providers_of(&self, services: &[&String]) -> Vec<&String> {
+        let services = services.iter().filter_map(|name| self.services.get(*name));
+        let needed: Vec<&String> = services.flat_map(|one| one.depends_on.keys()).collect();
+        self.providers
+            .keys()
+            .filter(|name| needed.contains(name))
+            .collect()
+    }
+
+    /// Returns the enabled providers that no service depends on.
+    pub fn unused_providers(&self) -> Vec<&String> {
+        let used = self.providers_of(&self.services.keys().collect::<Vec<_>>());
+        let enabled = self.providers.iter().filter(|(_, one)| !one.is_disabled);
+        enabled
+            .map(|(name, _)| name)
+            .filter(|name| !used.contains(name))
+            .collect()
     }
 
     /// Returns the host's files that a service gets as secrets or configs.

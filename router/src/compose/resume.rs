@@ -40,11 +40,15 @@ pub(super) fn resume(
         return Ok(None);
     };
     model.drop_disabled_dependencies(&enabled, &arguments.operands);
+    model.separate_providers();
     let named = if arguments.operands.is_empty() {
         &enabled
     } else {
         &arguments.operands
     };
+    let named = named
+        .iter()
+        .filter(|name| !model.providers.contains_key(*name));
     let mut services = model.closure(named, &|name| here(name).is_none());
     model.sort_by_depth(&mut services);
     warn_of_second_singles(&model, &state, &services);

@@ -87,6 +87,7 @@ pub(super) fn start(
         Err(refused) => return Ok(refused.report()),
     };
     model.drop_disabled_dependencies(&enabled, &named);
+    model.separate_providers();
 
     let selected = if named.is_empty() {
         model
@@ -95,7 +96,10 @@ pub(super) fn start(
             .filter(|name| enabled.contains(name))
             .collect()
     } else {
-        named.iter().collect()
+        named
+            .iter()
+            .filter(|name| model.services.contains_key(*name))
+            .collect()
     };
     let services = model.services.keys();
     let request = Request {
@@ -275,8 +279,18 @@ impl<'a> Start<'a> {
     fn up_alone(&self, service: &str, flags: &[&str]) -> Result<Option<ExitCode>> {
         let of_user = self.flags_for_dependency(service);
         let of_user: Vec<&str> = of_user.iter().map(String::as_str).collect();
-        self.compose
-            .prepare(&[&["up", "--no-deps"], flags, &of_user, &[service]].concat())
+        let providers = self.model.providers_of(&[&service.to_owned()]);
+        let providers: Vec<&str> = providers.into_iter().map(String::as_str).collect();
+        self.compose.prepare(
+            &[
+                &["up", "--no-deps"],
+                flags,
+                &of_user,
+                &providers,
+                &[service],
+            ]
+            .concat(),
+        )
     }
 
     /// Returns the hashes that containers need for this command not to recreate them, by service.
@@ -532,6 +546,10 @@ impl<'a> Start<'a> {
             "--wait",
             "--no-start",
         ];
+        let mut providers = self.model.providers_of(services);
+        if !names_some {
+            providers.extend(self.model.unused_providers());
+        }
         if self.kind == StartKind::Up && names_some && !self.arguments.has(&attaches) {
             words.extend(
                 added
@@ -542,7 +560,7 @@ impl<'a> Start<'a> {
 
         words.extend(self.arguments.command[1..].iter().cloned());
         if matches!(self.kind, StartKind::Up | StartKind::Create) {
-            words.extend(added.into_iter().map(OsString::from));
+            words.extend(added.into_iter().chain(providers).map(OsString::from));
         }
         words
     }

@@ -279,6 +279,7 @@ impl<'a> Update<'a> {
         let scales = services.iter().map(|name| self.arguments.scale_flag(name));
         words.extend(scales.flatten());
         words.extend(services.iter().map(|name| (*name).clone()));
+        words.extend(self.model.providers_of(services).into_iter().cloned());
         words
     }
 

@@ -128,3 +128,34 @@ fn dry_run_ends_despite_a_job_and_a_template_of_swarm_is_refused() {
     assert!(refused.fails_with(1).contains("only Swarm fills in"));
     assert_eq!(project.services(), "");
 }
+
+#[test]
+fn provider_runs_on_each_host_of_its_dependents() {
+    let engines = two_hosts("project-provider");
+    let file = "services:
+  cloud: { provider: { type: PROVIDER } }
+  db: { image: server, command: db, depends_on: [cloud] }
+  web: { image: server, command: web, depends_on: [cloud, db] }";
+    let provider = engines.scene.h1.dir().join("provider");
+    let script = r#"#!/bin/sh
+echo '{"type": "setenv", "message": "URL=there"}'"#;
+    std::fs::write(&provider, script).unwrap();
+    let file = file.replace("PROVIDER", provider.to_str().unwrap());
+    let [one, two] = &Project::on_both(&engines, "shop", &file);
+    one.run(&format!("chmod +x {}", provider.display())).ok();
+
+    let first = one.run("weft compose up -d db");
+    // Debian's Compose has no providers.
+    if !one.run("docker compose config").is_ok() {
+        assert!(first.stderr.contains("provider"), "{first}");
+        return;
+    }
+    first.ok();
+    two.run("weft compose --dependency-timeout 20s up -d web")
+        .ok();
+    assert_eq!(
+        two.run("docker exec shop-web-1 sh -c 'echo $CLOUD_URL'")
+            .ok(),
+        "there"
+    );
+}
