@@ -28,7 +28,7 @@ pub enum Hindrance {
     OtherNetwork,
     #[error("{0} uses its namespaces or volumes")]
     Companion(String),
-    #[error("only Compose can run its pre_stop hooks")]
+    #[error("Compose runs its pre_start hooks only while no container of it runs")]
     Hooks,
     #[error("the new one would lack the data in its anonymous volume")]
     AnonymousVolume,
@@ -82,7 +82,7 @@ pub fn order(model: &Model, name: &str, old: &[&Replica], renews_volumes: bool) 
         _ if service.shares_network() => Hindrance::NetworkMode,
         _ if has_foreign_ports => Hindrance::OtherNetwork,
         Some((other, _)) => Hindrance::Companion(other.clone()),
-        _ if !source["pre_stop"].is_null() => Hindrance::Hooks,
+        _ if !source["pre_start"].is_null() => Hindrance::Hooks,
         _ if !renews_volumes && old.iter().any(|one| one.has_anonymous_volume) => {
             Hindrance::AnonymousVolume
         }
@@ -136,6 +136,7 @@ mod tests {
                 json!({"networks": {"a": {"ipv4_address": "10.40.0.9"}}}),
                 Hindrance::FixedAddress,
             ),
+            (json!({"pre_start": []}), Hindrance::Hooks),
             (json!({"network_mode": "host"}), Hindrance::NetworkMode),
             (json!({"volumes": volume}), Hindrance::Mount),
             (
@@ -152,6 +153,7 @@ mod tests {
 
         for service in [
             json!({"volumes": [{"type": "bind", "source": "/run/docker.sock"}]}),
+            json!({"pre_stop": []}),
             json!({"ports": [{"target": 80, "published": "8080"}]}),
             json!({"volumes": [{"type": "volume", "source": "data", "read_only": true}]}),
             json!({"volumes": volume, "labels": {SHARE_MOUNTS_LABEL: "true"}}),

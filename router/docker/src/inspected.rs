@@ -8,7 +8,7 @@ use tracing::debug;
 use weft_host::containers::private_names::{Container, netns_at};
 use weft_host::engine::Config;
 use weft_host::engine::mounts::Mount;
-use weft_host::engine::summary::SHORT_ID;
+use weft_host::engine::summary::{SHORT_ID, is_unmanaged};
 use weft_model::labels::ALIAS_LABEL;
 use weft_model::objects::{
     CHECK_LABEL, COMPOSE_SERVICE_LABEL, Condition, ContainerPorts, Details, ENGINE_HEALTH_LABEL,
@@ -19,6 +19,8 @@ use weft_model::{EndpointName, Label, NameError};
 
 use super::networks::PREDEFINED;
 
+/// Label of a hook's container. Compose 5.3 does not set it yet.
+const HOOK_LABEL: &str = "com.docker.compose.hook";
 /// Most bytes of a container's names with dots, which must be in its record.
 const MAX_FULL_NAMES: usize = 300;
 /// Parts of Docker's errors for containers that failed to start because weft was not ready. The
@@ -183,6 +185,13 @@ impl Inspected {
     pub(super) fn aliases<'a>(&'a self, joined: &'a Joined) -> impl Iterator<Item = &'a str> {
         let own = self.name.trim_start_matches('/');
         let aliases = joined.aliases.iter().flatten().map(String::as_str);
+        // Compose gives the container of a hook the names of its service, with the number 0.
+        let is_hook = self.config.labels.as_ref().is_some_and(|labels| {
+            is_unmanaged(labels)
+                && (labels.contains_key(HOOK_LABEL)
+                    || aliases.clone().any(|one| one.ends_with("-0")))
+        });
+        let aliases = aliases.filter(move |_| !is_hook);
         // Up to Docker 24, the hostname and the shortened id are aliases.
         let hostname = Some(self.config.hostname.as_str()).filter(|name| !name.is_empty());
         let aliases = aliases.chain(hostname);

@@ -15,6 +15,7 @@ use weft_model::objects::{
 pub const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
 /// Label with a hash of the service's settings.
 const CONFIG_HASH_LABEL: &str = "com.docker.compose.config-hash";
+const COMPOSE_VERSION_LABEL: &str = "com.docker.compose.version";
 /// Length of the shortened id that engines add to a container's names.
 pub const SHORT_ID: usize = 12;
 
@@ -143,8 +144,9 @@ impl Summary {
         self.label(REPLICATED_LABEL) == Some("true")
     }
 
+    /// Whether it is no replica of its service, but a container of `run` or of a hook.
     pub fn is_one_off(&self) -> bool {
-        self.label(ONE_OFF_LABEL) == Some("True")
+        self.label(ONE_OFF_LABEL) == Some("True") || is_unmanaged(&self.details.labels)
     }
 
     /// Returns the id or name of the container whose network namespace it shares.
@@ -176,6 +178,12 @@ impl Summary {
             _ => None,
         }
     }
+}
+
+/// Whether a container has a service's labels, although Compose does not count it as one of the
+/// service. That is so for a hook, and for `docker run` with an image that Compose has built.
+pub fn is_unmanaged(labels: &BTreeMap<String, String>) -> bool {
+    labels.contains_key(COMPOSE_VERSION_LABEL) && !labels.contains_key(ONE_OFF_LABEL)
 }
 
 /// Whether a container of another project may have this name too. That is not so for ids, and for

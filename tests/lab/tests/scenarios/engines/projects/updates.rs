@@ -475,3 +475,37 @@ fn broken_image_from_a_pull_policy_leaves_the_old_container() {
     });
     assert_eq!(id(), before);
 }
+
+#[test]
+fn hook_runs_once_for_each_version_despite_start_first() {
+    let engines = two_hosts("updates-hook");
+    let hook = "volumes: ['./log:/log']
+            labels: { weft.share-mounts: 'true' }
+            pre_start: [{ command: [v0], image: hook }]";
+    // Compose before 5.3 has no such hooks.
+    if !is_accepted(&engines, &file(hook)) {
+        return;
+    }
+    let project = Project::new(&engines.scene.h1, "shop", &file(hook));
+    let script = "echo ran >>/log/runs; until [ -e /log/go ]; do sleep 0.2; done";
+    let entrypoint = format!(r#"ENTRYPOINT ["sh", "-c", "{script}"]"#);
+    let commit = format!("docker commit --change '{entrypoint}' $(docker create server) hook");
+    project.run(&commit).ok();
+
+    let mut first = spawn(&project, "weft compose up -d");
+    engines.scene.lab.wait("the hook runs", 60, || {
+        project.dir.join("log/runs").exists()
+            && project.run("weft compose ps").ok().contains("created")
+    });
+    let endpoints = project.run("weft ps").ok();
+    let mut names = endpoints
+        .lines()
+        .filter_map(|row| row.split_whitespace().nth(1));
+    assert!(!names.any(|names| names.contains("web")), "{endpoints}");
+    project.run("touch log/go").ok();
+    assert_eq!(first.wait(TIMEOUT), 0, "{}", first.stderr());
+
+    project.run("VERSION=v2 weft compose up -d").ok();
+    is_served_by(&engines, "v2");
+    assert_eq!(project.run("cat log/runs").ok(), "ran\nran");
+}
