@@ -9,6 +9,7 @@
 //! | `elsewhere.rs` | notes on containers that a command does not reach |
 //! | `exposure.rs` | notes on ports that open on public hosts |
 //! | `update.rs`, `replicas.rs`, `docker.rs` | drains and replaces running containers |
+//! | `rollback.rs` | restores the previous version after a failed update |
 //! | `vips.rs` | virtual IPs for `endpoint_mode: vip` |
 //! | `start.rs`, `orphans.rs`, `resume.rs`, `stop.rs`, `vacate.rs`, `release.rs`, `list.rs` | the commands |
 
@@ -22,6 +23,7 @@ mod program;
 mod release;
 mod replicas;
 mod resume;
+mod rollback;
 mod start;
 mod stop;
 mod update;
@@ -138,6 +140,10 @@ fn run_verb(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCode> {
     }
 
     let done = match arguments.verb() {
+        Verb::Start(kind) if args.can_defer() => {
+            let up = || start::start(args, &arguments, kind, &compose, client);
+            return rollback::guard(&arguments, &compose, up);
+        }
         Verb::Start(kind) => return start::start(args, &arguments, kind, &compose, client),
         Verb::Release => Some(release::release(
             &arguments,

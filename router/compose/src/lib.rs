@@ -10,6 +10,7 @@
 //! | `dependencies.rs`, `verdict.rs` | which services on other hosts to wait for, and until when |
 //! | `replicas.rs`, `start_first.rs` | which containers to drain, and whether a new one may run beside the old one |
 //! | `stages.rs`, `steps.rs`, `watch.rs` | the order of an update, and whether a new container works |
+//! | `rollback.rs` | which versions to restore after a failed update |
 //! | `ledger.rs`, `mounts.rs` | which services belong to this host, and which copies its clients use |
 //! | `state.rs`, `rows.rs`, `warning.rs` | a project's services on all hosts |
 
@@ -35,6 +36,7 @@ pub mod override_file;
 pub mod plan;
 mod renumber;
 pub mod replicas;
+pub mod rollback;
 pub mod rows;
 pub mod services;
 pub mod stages;

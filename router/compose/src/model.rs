@@ -28,6 +28,9 @@ pub struct Model {
     /// See [`Self::separate_providers`].
     #[serde(skip)]
     pub providers: BTreeMap<String, Service>,
+    /// All keys, as Compose wrote them.
+    #[serde(skip)]
+    pub(crate) source: Value,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -170,6 +173,7 @@ impl Model {
         for (key, network) in &mut model.networks {
             network.source = source["networks"][key].clone();
         }
+        model.source = source;
         Ok(model)
     }
 

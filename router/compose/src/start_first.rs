@@ -102,8 +102,12 @@ fn is_shared_and_writable(mount: &Value) -> bool {
 /// Notes the keys of `update_config` that only Swarm applies.
 pub(crate) fn check_keys(name: &str, service: &Service, findings: &mut Findings) {
     let keys = service.source["deploy"]["update_config"].as_object();
-    for key in keys.into_iter().flat_map(|keys| keys.keys()) {
-        if !["order", "monitor"].contains(&key.as_str()) && !key.starts_with("x-") {
+    for (key, value) in keys.into_iter().flatten() {
+        let is_applied = match key.as_str() {
+            "failure_action" => value != "continue",
+            key => ["order", "monitor"].contains(&key) || key.starts_with("x-"),
+        };
+        if !is_applied {
             findings.notes.insert(format!(
                 "update_config.{key} of service {name} has no effect on weft: a host replaces its \
                  containers together, and `weft --on` updates one host after the other"

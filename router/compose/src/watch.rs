@@ -1,5 +1,6 @@
 //! Decides which containers a command watches, and whether one of them works. No I/O.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
@@ -18,6 +19,9 @@ const DEFAULT_MONITOR: Duration = Duration::from_secs(5);
 pub struct Container {
     pub id: String,
     name: String,
+    /// Id of the image.
+    pub image: String,
+    config: Config,
     restart_count: u64,
     pub state: State,
     pub mounts: Vec<Mounted>,
@@ -47,6 +51,12 @@ pub struct State {
     exit_code: i32,
     started_at: String,
     health: Option<Health>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Config {
+    labels: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -80,6 +90,14 @@ pub fn monitor(service: &Service) -> Duration {
 impl Container {
     pub fn name(&self) -> &str {
         self.name.trim_start_matches('/')
+    }
+
+    pub fn project_directory(&self) -> &str {
+        let label = self
+            .config
+            .labels
+            .get("com.docker.compose.project.working_dir");
+        label.map_or(".", String::as_str)
     }
 
     /// Returns the time of its last start, if it runs.

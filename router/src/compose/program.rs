@@ -70,7 +70,7 @@ fn ending_in(progress: &str) -> BTreeSet<String> {
 }
 
 /// Returns the directory of the user's settings for Docker's command line.
-fn docker_config() -> PathBuf {
+pub(super) fn docker_config() -> PathBuf {
     let home = || Path::new(&std::env::var_os("HOME").unwrap_or_default()).join(".docker");
     std::env::var_os("DOCKER_CONFIG").map_or_else(home, PathBuf::from)
 }

@@ -10,7 +10,7 @@ use weft_model::compose::ProjectState;
 
 use super::program::Compose;
 use super::replicas::{Replicas, is_awaited};
-use super::vips;
+use super::{rollback, vips};
 
 /// Drains the containers that the command ends. Returns `None` if the rest is left to Compose.
 pub(super) fn run(
@@ -42,6 +42,7 @@ pub(super) fn run(
         );
     });
     if verb == "down" && arguments.operands.is_empty() {
+        rollback::forget(project);
         vips::remove_with_last_host(client, project, state);
     }
 

@@ -19,6 +19,7 @@ use anyhow::Result;
 use weft_client::Client;
 use weft_compose::arguments::{Arguments, StartKind};
 use weft_compose::model::Model;
+use weft_compose::rollback;
 use weft_compose::start_first::{self, Order, order};
 use weft_compose::steps::{Steps, condition, has_running_dependent, selection};
 use weft_compose::watch::{monitor, stated_monitor};
@@ -401,7 +402,9 @@ impl<'a> Update<'a> {
     }
 
     fn is_watched(&self, name: &str) -> bool {
-        let is_wanted = is_awaited() || stated_monitor(&self.model.services[name]).is_some();
+        let service = &self.model.services[name];
+        let is_wanted =
+            is_awaited() || stated_monitor(service).is_some() || rollback::is_requested(service);
         is_wanted && self.starts() && self.is_detached() && !self.arguments.is_dry_run()
     }
 

@@ -40,6 +40,12 @@ pub(crate) const DEFERRED_STATUS: u8 = 75;
 pub(crate) const STAGE_VARIABLE: &str = "WEFT_STAGE";
 /// The command is to run again with the next stage, once all hosts have finished this one.
 pub(crate) const NEXT_STAGE_STATUS: u8 = 76;
+/// A random number that all runs of one command share.
+pub(crate) const ROLLOUT_VARIABLE: &str = "WEFT_ROLLOUT";
+/// The command has failed, and the hosts that it has changed are to undo that.
+pub(crate) const ROLLBACK_STATUS: u8 = 77;
+/// Set for a command that is only to undo the changes of its earlier runs.
+pub(crate) const ROLLBACK_VARIABLE: &str = "WEFT_ROLLBACK";
 /// How often a host may defer before it has to wait. A round starts one level of dependencies.
 const MAX_DEFERRALS: usize = 8;
 
@@ -129,6 +135,8 @@ pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
     let mut rows = Vec::new();
     let mut status = 0;
     let mut queue: VecDeque<_> = request.hosts.iter().map(|host| (host, 0)).collect();
+    let rollout = format!("{ROLLOUT_VARIABLE}={}", rand::random::<u64>());
+    let mut visited = Vec::new();
     let mut stage = 0;
     let mut next_stage = VecDeque::new();
     loop {
@@ -146,11 +154,11 @@ pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
         let may_defer = request.can_defer && !queue.is_empty() && deferrals < MAX_DEFERRALS;
         let mut switches: Vec<String> = awaits.iter().cloned().collect();
         switches.extend(may_defer.then(|| format!("{MAY_DEFER_VARIABLE}=1")));
-        switches.extend(
-            request
-                .can_defer
-                .then(|| format!("{STAGE_VARIABLE}={stage}")),
-        );
+        if request.can_defer {
+            switches.extend([format!("{STAGE_VARIABLE}={stage}"), rollout.clone()]);
+        }
+        visited.retain(|other| *other != host);
+        visited.push(host);
         let result = run_on(host, request, &replay, switches);
         status = result.as_ref().map_or(1, status_of);
         if may_defer && status == DEFERRED_STATUS {
@@ -160,6 +168,11 @@ pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
         if request.can_defer && status == NEXT_STAGE_STATUS {
             next_stage.push_back((host, 0));
             continue;
+        }
+
+        if request.can_defer && status == ROLLBACK_STATUS {
+            status = 1;
+            roll_back(&visited[..visited.len() - 1], request, &replay, &rollout);
         }
 
         let error = result.as_ref().err().map(|error| format!("{error:#}"));
@@ -191,6 +204,20 @@ pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
         show::data(true, &rows, |_| String::new());
     }
     Ok(status.into())
+}
+
+/// Undoes a command on these hosts, in the opposite order.
+fn roll_back(hosts: &[&String], request: &RunRequest, replay: &Replay, rollout: &str) {
+    for host in hosts.iter().rev() {
+        eprintln!("weft: rolling back on {host}");
+        let switches = vec![rollout.to_owned(), format!("{ROLLBACK_VARIABLE}=1")];
+        let why = match run_on(host, request, replay, switches) {
+            Ok(output) if output.status.success() => continue,
+            Ok(output) => format!("exit status {}", status_of(&output)),
+            Err(error) => format!("{error:#}"),
+        };
+        eprintln!("weft: warning: {host} may still run the new version: {why}");
+    }
 }
 
 /// `switches` are environment variables to set, each with its value.

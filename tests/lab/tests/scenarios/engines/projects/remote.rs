@@ -151,3 +151,31 @@ services:
     up(&laptop, &[&h2, &h1], "VERSION=2").ok();
     assert_eq!(starts(), after);
 }
+
+#[test]
+fn failure_on_the_second_host_restores_both() {
+    let file =
+        "services: { web: { image: app, stop_signal: SIGKILL, environment: [VERSION, PRICE=$$5],
+        entrypoint: [sh, -c, 'test $$VERSION = $$(cat /srv/bad) || exec lab-tool serve; exit 3'],
+        volumes: ['./bad:/srv/bad:ro'],
+        deploy: { mode: global, update_config: { failure_action: rollback, monitor: 1s } } } }";
+    let (_lab, laptop, [h1, h2]) = cluster("compose-on-rollback", file);
+    let hosts = [&h1, &h2];
+    h1.write("/srv/shop/bad", "0");
+    h2.write("/srv/shop/bad", "3");
+    let version = |server: &Server| {
+        server
+            .sh("docker exec shop-web-1 sh -c 'echo $VERSION $PRICE'")
+            .ok()
+    };
+    for good in ["VERSION=1", "VERSION=2"] {
+        up(&laptop, &hosts, good).ok();
+    }
+
+    for _ in 0..2 {
+        fails(&up(&laptop, &hosts, "VERSION=3"), "status 3");
+        assert_eq!(hosts.map(version), ["2 $5"; 2]);
+    }
+    h2.sh("cd /srv/shop; weft compose down; test ! -e ~/.docker/weft-rollback/shop.json")
+        .ok();
+}
