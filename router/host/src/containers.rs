@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use weft_kernel::RoutedBy;
-use weft_life::{Attachment, Attachments};
+use weft_life::{Attachment, Attachments, State};
 use weft_model::EndpointId;
 use weft_model::objects::Which;
 
@@ -84,10 +84,13 @@ impl Containers {
     pub fn routed_by(&self, netns: &OwnedFd) -> RoutedBy {
         let namespace = namespaces::identify(netns);
         let attachments = self.attachments();
-        let mut inside = attachments
-            .all()
-            .filter(|a| namespace.is_some() && a.namespace() == namespace.as_ref());
-        if inside.any(Attachment::is_of_docker) {
+        // Docker can report a container before weft has seen its interface arrive.
+        let namespace_of = |a: &Attachment| match a.state {
+            State::Starting => namespaces::identify(&namespaces::open_target(a)?),
+            _ => a.namespace().cloned(),
+        };
+        let mut of_docker = attachments.all().filter(|a| a.is_of_docker());
+        if namespace.is_some() && of_docker.any(|a| namespace_of(a) == namespace) {
             RoutedBy::Engine
         } else {
             RoutedBy::Weft
