@@ -25,7 +25,9 @@ pub(super) struct ContainerFiles {
 
 impl Driver {
     pub(super) fn container_files(&self) -> ContainerFiles {
-        let root = self.state.info().map(|info| info.root);
+        let root = self
+            .state
+            .read(|state| Some(state.info.as_ref()?.root.clone()));
         ContainerFiles {
             root: root.unwrap_or_else(|| PathBuf::from(DEFAULT_ROOT)),
         }

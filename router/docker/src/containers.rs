@@ -188,15 +188,13 @@ impl Driver {
             let of_docker = attachments.all().filter(|a| a.is_of_docker());
             of_docker.filter_map(|a| a.engine_id()).collect()
         };
-        self.state.scopes().set_inherited(inherited);
+        self.state
+            .change(|state| state.scopes.set_inherited(inherited));
     }
 
     /// Removes the scopes of the containers whose ids `is_selected` accepts.
     pub(super) fn forget_scopes(&self, is_selected: impl Fn(&str) -> bool) {
-        let batch = self.state.scopes().remove(is_selected);
-        if !batch.is_empty() {
-            self.disk.write(None, batch);
-        }
+        self.store(|state| state.scopes.remove(is_selected));
     }
 
     /// Makes an endpoint the second address beside `first`: removes its names and ports, and
@@ -264,7 +262,8 @@ impl Driver {
         let data = tokio::task::spawn_blocking(move || mounts::with_data(mounts, project.as_ref()))
             .await?;
 
-        let is_ours = |name: &str, id: &str| self.state.networks().is_on_weft(name, id);
+        let is_ours =
+            |name: &str, id: &str| self.state.read(|state| state.networks.is_on_weft(name, id));
         let mut container = inspected.private(is_ours);
         let mut summary = summarize(&inspected, data, is_ours);
         let mut joined = inspected.network_settings.networks.iter().flatten();
@@ -274,10 +273,8 @@ impl Driver {
                     && !joined.endpoint.is_empty()
                     && self.endpoint_of(&joined.endpoint).is_none()
             });
-        let (scope, batch) = self.state.settle_scope(&summary);
-        if !batch.is_empty() {
-            self.disk.write(None, batch);
-        }
+        self.store(|state| state.settle_scope(&summary));
+        let scope = self.state.read(|state| state.scope_of(&summary));
 
         let has_data = summary.project().is_none() && !summary.data.is_empty();
         container.summary = Some(Arc::new(summary));
@@ -290,12 +287,11 @@ impl Driver {
         &self,
         inspected: &Inspected,
     ) -> BTreeMap<NetworkName, EndpointId> {
-        let networks = {
-            let known = self.state.networks();
+        let networks = self.state.read(|state| {
             let joined = inspected.network_settings.networks.iter().flatten();
-            let ours = joined.filter_map(|(_, joined)| known.get(&joined.network));
+            let ours = joined.filter_map(|(_, joined)| state.networks.get(&joined.network));
             ours.map(|ours| ours.network.clone()).collect()
-        };
+        });
 
         let pid = inspected.state.process();
         self.restore_kept(&inspected.id, pid, &networks).await
@@ -359,7 +355,8 @@ impl Driver {
             }),
             _ => None,
         };
-        self.state.set_warning(&inspected.id, warning);
+        self.state
+            .change(|state| state.set_warning(&inspected.id, warning));
     }
 
     /// Inspects all containers. Stopped ones have names in private networks, too.

@@ -13,8 +13,8 @@ use weft_model::view::View;
 
 use super::engine::Engine;
 use super::scopes::{Scope, Scopes};
-use super::state::DockerState;
-use super::{inspected, networks};
+use super::state::State;
+use super::{Driver, inspected, networks};
 
 /// Name of the network that shows the engine's `default-network-opts`.
 const PROBE: &str = "weft_default_options";
@@ -22,7 +22,7 @@ const PROBE: &str = "weft_default_options";
 const WITH_DEFAULT_OPTIONS: (u32, u32) = (1, 43);
 
 /// Updates the default address. It changes only when the engine starts.
-pub(super) async fn update(engine: &Engine, state: &DockerState, view: &View) -> Result<Batch> {
+pub(super) async fn update(engine: &Engine, driver: &Driver, view: &View) -> Result<()> {
     let listed: Vec<networks::Listed> = engine.get("/networks").await?;
     let docker0 = listed.iter().find(|network| network.name == "bridge");
     let of_docker0 = docker0.and_then(networks::Listed::host_binding);
@@ -30,22 +30,24 @@ pub(super) async fn update(engine: &Engine, state: &DockerState, view: &View) ->
         .await
         .unwrap_or_else(|error| {
             warn!(%error, "can't read Docker's default-network-opts; using the last known address");
-            state.scopes().default_address()
+            driver.state.read(|state| state.scopes.default_address())
         });
     let address = of_new_bridges.or(of_docker0);
     let address = address.filter(|address| !address.is_unspecified());
 
     let containers: Vec<inspected::Listed> = engine.get("/containers/json?all=true").await?;
-    let scopes = &mut *state.scopes();
-    let mut batch = Batch::new();
-    for container in containers {
-        if let Some(scope) = present_scope(&container, &listed, view, scopes) {
-            batch.append(scopes.insert(&container.id, &scope));
+    driver.store(|State { scopes, .. }| {
+        let mut batch = Batch::new();
+        for container in containers {
+            if let Some(scope) = present_scope(&container, &listed, view, scopes) {
+                batch.append(scopes.insert(&container.id, &scope));
+            }
         }
-    }
-    scopes.set_inherited(BTreeSet::new());
-    batch.append(scopes.set_default_address(address));
-    Ok(batch)
+        scopes.set_inherited(BTreeSet::new());
+        batch.append(scopes.set_default_address(address));
+        batch
+    });
+    Ok(())
 }
 
 /// No request returns `default-network-opts`, but each new network gets them. A network that is

@@ -19,7 +19,7 @@ use super::candidate::Candidate;
 use super::engine::encoded;
 use super::inspected::Joined;
 use super::messages::EndpointRequest;
-use super::state::{NetworkRole, Networks, Role};
+use super::state::{NetworkRole, Networks, Role, State};
 use super::{Driver, ports};
 
 /// Timeout for listing containers. An engine answers while it starts a container, but not while it
@@ -123,9 +123,14 @@ impl Driver {
 
     /// Returns the route that all of these containers need; `None` without containers.
     fn common_route(&self, containers: &[Listed]) -> Option<DefaultRoute> {
-        let networks = self.state.networks();
-        let known = |name: &str| networks.role(name);
-        let mut routes = containers.iter().map(|listed| listed.default_route(known));
+        let routes: Vec<DefaultRoute> = self.state.read(|state| {
+            let known = |name: &str| state.networks.role(name);
+            containers
+                .iter()
+                .map(|listed| listed.default_route(known))
+                .collect()
+        });
+        let mut routes = routes.into_iter();
         let first = routes.next()?;
         if routes.all(|route| route == first) {
             Some(first)
@@ -229,18 +234,15 @@ impl Driver {
             .inspect_err(|error| debug!(%error, "can't list Docker's containers"))
             .ok()?;
 
-        let networks = self.state.networks();
-        let is_selected = |name: &String| {
-            let network = networks.role(name);
-            network.is_some_and(|network| is_selected(&networks, &network.id))
-        };
-        listed.retain(|listed| {
-            let mut networks = listed
-                .network_settings
-                .networks
-                .iter()
-                .flat_map(BTreeMap::keys);
-            networks.any(is_selected)
+        self.state.read(|State { networks, .. }| {
+            let is_selected = |name: &String| {
+                let network = networks.role(name);
+                network.is_some_and(|network| is_selected(networks, &network.id))
+            };
+            listed.retain(|listed| {
+                let joined = listed.network_settings.networks.iter();
+                joined.flat_map(BTreeMap::keys).any(is_selected)
+            });
         });
         Some(listed)
     }

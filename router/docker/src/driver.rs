@@ -82,15 +82,13 @@ impl Driver {
             network,
             engine_gateway,
         };
-        let batch = self.state.networks().add(&request.network, network);
-        self.disk.write(None, batch);
+        self.store(|state| state.networks.add(&request.network, network));
         Ok(json!({}))
     }
 
     pub(super) async fn delete_network(&self, request: NetworkRequest) -> Result<Value, ApiError> {
-        let is_held = self.state.is_held_id(&request.network);
-        let batch = self.state.networks().remove(&request.network);
-        self.disk.write(None, batch);
+        let is_held = self.state.read(|state| state.is_held_id(&request.network));
+        self.store(|state| state.networks.remove(&request.network));
 
         // The engine no longer lists the network. It must exist again when `docker compose down`
         // returns, or the next `up` creates a bridge.
@@ -303,7 +301,9 @@ impl Driver {
         };
 
         // Corrected once the container is known. Until then, no port may open by mistake.
-        let scope = self.state.scope_of_starting(&request.network, &candidates);
+        let scope = self
+            .state
+            .read(|state| state.scope_of_starting(&request.network, &candidates));
         let requested = RequestedPorts::new(bindings, ports);
         let ports = requested.within(&scope);
 
@@ -470,7 +470,9 @@ impl Driver {
     }
 
     fn network_of(&self, request: &EndpointRequest) -> Result<EngineNetwork, ApiError> {
-        let known = self.state.networks().get(&request.network).cloned();
+        let known = self
+            .state
+            .read(|state| state.networks.get(&request.network).cloned());
         known.ok_or_else(|| {
             invalid(
                 "weft does not know this network; remove it with docker network rm, and weft \

@@ -174,8 +174,8 @@ impl Driver {
         let roles = listed
             .iter()
             .map(|found| (found.name.clone(), found.role()));
-        self.state.networks().set_roles(roles);
-        let held = self.state.projects().held_networks();
+        self.state.change(|state| state.networks.set_roles(roles));
+        let held = self.state.read(|state| state.projects.held_networks());
         for found in listed.iter().filter(|listed| listed.is_ours()) {
             let is_restored = self.restore(found, &view.networks);
             // Without its network, Compose would put a held project on a bridge.
@@ -223,7 +223,8 @@ impl Driver {
             }
         }
 
-        self.state.networks().set_warnings(warnings);
+        self.state
+            .change(|state| state.networks.set_warnings(warnings));
         Ok(())
     }
 
@@ -295,8 +296,7 @@ impl Driver {
             network: network.name.clone(),
             engine_gateway: option(ENGINE_GATEWAY) == Some("docker"),
         };
-        let batch = self.state.networks().add(&found.id, network);
-        self.disk.write(None, batch);
+        self.store(|state| state.networks.add(&found.id, network));
         true
     }
 }
@@ -335,7 +335,7 @@ impl DockerState {
         let Some(engine) = self.engine.lock().await.take() else {
             return Ok(());
         };
-        let held = self.projects().held_networks();
+        let held = self.read(|state| state.projects.held_networks());
         for network in ours(&engine).await? {
             if !held.contains_key(&network.name)
                 && containers_of(&engine, &network).await?.is_empty()

@@ -1,5 +1,5 @@
-//! State of the network driver. Each part has its own lock, which must not be held while waiting.
-//! Code that needs several takes them in the order of the fields.
+//! State of the network driver. [`State`] has the data, and decides without I/O. [`DockerState`]
+//! owns it, and lends it to one closure at a time, so no caller can hold it while it waits.
 
 mod homes;
 mod networks;
@@ -9,7 +9,7 @@ mod replicas;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use weft_core::store::{Batch, Stored};
 use weft_host::containers::Containers;
 use weft_host::engine::summary::Summary;
@@ -17,6 +17,7 @@ use weft_host::warning::DaemonWarning;
 use weft_host::warning::stack::StackWarning;
 use weft_model::compose::HeldNetwork;
 
+use super::Driver;
 use super::candidate::Candidate;
 use super::engine::{Engine, Info};
 use super::scopes::{Scope, Scopes};
@@ -33,15 +34,21 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 pub type PausedStarts<'a> = tokio::sync::MutexGuard<'a, ()>;
 
 #[derive(Debug, Default)]
-pub struct DockerState {
-    projects: Mutex<Projects>,
-    homes: Mutex<Homes>,
-    networks: Mutex<Networks>,
-    scopes: Mutex<Scopes>,
-    replicas: Mutex<Replicas>,
+pub(super) struct State {
+    pub(super) projects: Projects,
+    pub(super) networks: Networks,
+    pub(super) scopes: Scopes,
+    pub(super) replicas: Replicas,
     /// Warnings by the id of a running container.
-    container_warnings: Mutex<BTreeMap<String, StackWarning>>,
-    info: Mutex<Option<Info>>,
+    pub(super) container_warnings: BTreeMap<String, StackWarning>,
+    pub(super) info: Option<Info>,
+}
+
+/// Owner of the driver's state. Its asynchronous locks keep long operations from overlapping.
+#[derive(Debug, Default)]
+pub struct DockerState {
+    state: Mutex<State>,
+    homes: Mutex<Homes>,
     /// The engine that has the cluster's networks, while it runs. Locked while these are created
     /// and removed.
     pub(super) engine: tokio::sync::Mutex<Option<Engine>>,
@@ -60,11 +67,15 @@ pub struct DockerState {
 impl DockerState {
     /// Loads the stored networks and projects.
     pub fn restore(stored: &Stored) -> Self {
+        let state = State {
+            projects: Projects::restore(stored),
+            networks: Networks::restore(stored),
+            scopes: Scopes::restore(stored),
+            ..State::default()
+        };
         Self {
-            projects: Mutex::new(Projects::restore(stored)),
+            state: Mutex::new(state),
             homes: Mutex::new(Homes::restore(stored)),
-            networks: Mutex::new(Networks::restore(stored)),
-            scopes: Mutex::new(Scopes::restore(stored)),
             ..Self::default()
         }
     }
@@ -77,76 +88,89 @@ impl DockerState {
             .ok()
     }
 
-    pub(super) fn projects(&self) -> MutexGuard<'_, Projects> {
-        self.projects.lock()
+    pub(super) fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        read(&self.state.lock())
+    }
+
+    /// Changes a part that is not on disk. [`Driver::store`] changes the others.
+    pub(super) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        change(&mut self.state.lock())
+    }
+
+    /// Locks the whole state until the result is dropped.
+    pub(super) fn projects(&self) -> MappedMutexGuard<'_, Projects> {
+        MutexGuard::map(self.state.lock(), |state| &mut state.projects)
     }
 
     pub(super) fn homes(&self) -> MutexGuard<'_, Homes> {
         self.homes.lock()
     }
 
-    pub(super) fn networks(&self) -> MutexGuard<'_, Networks> {
-        self.networks.lock()
+    pub fn warnings(&self, containers: &Containers) -> Vec<DaemonWarning> {
+        // `weft attach` has read the labels of these.
+        let attached = containers
+            .attachments()
+            .containers_of(weft_model::objects::Engine::Docker);
+        self.read(|state| state.warnings(|id| attached.contains(id)))
     }
+}
 
-    pub(super) fn scopes(&self) -> MutexGuard<'_, Scopes> {
-        self.scopes.lock()
+impl Driver {
+    /// Changes the state, and queues the returned batch before the next change can begin. So the
+    /// disk gets all changes in their order.
+    pub(super) fn store(&self, change: impl FnOnce(&mut State) -> Batch) {
+        self.state.change(|state| {
+            let batch = change(state);
+            if !batch.is_empty() {
+                self.disk.write(None, batch);
+            }
+        });
     }
+}
 
-    pub(super) fn replicas(&self) -> MutexGuard<'_, Replicas> {
-        self.replicas.lock()
-    }
-
-    pub(super) fn info(&self) -> Option<Info> {
-        self.info.lock().clone()
-    }
-
-    pub(super) fn set_info(&self, info: Info) {
-        *self.info.lock() = Some(info);
-    }
-
+impl State {
     /// Sets or ends the warning about a container.
-    pub(super) fn set_warning(&self, container: &str, warning: Option<StackWarning>) {
-        let mut warnings = self.container_warnings.lock();
+    pub(super) fn set_warning(&mut self, container: &str, warning: Option<StackWarning>) {
+        let warnings = &mut self.container_warnings;
         match warning {
             Some(warning) => warnings.insert(container.to_owned(), warning),
             None => warnings.remove(container),
         };
     }
 
-    pub(super) fn clear_warnings(&self) {
-        self.container_warnings.lock().clear();
-    }
-
     /// Whether the engine's network with this id is that of a held project.
     pub(super) fn is_held_id(&self, id: &str) -> bool {
-        let held = self.projects().held_networks();
-        let networks = self.networks();
-        let mut known = held.keys().filter_map(|name| networks.role(name));
-        networks.get(id).is_some() && known.any(|network| network.id == id)
+        let held = self.projects.held_networks();
+        let mut known = held.keys().filter_map(|name| self.networks.role(name));
+        self.networks.get(id).is_some() && known.any(|network| network.id == id)
     }
 
-    /// Returns the scope of an inspected container. The batch stores it.
-    pub(super) fn settle_scope(&self, container: &Summary) -> (Scope, Batch) {
-        let projects = self.projects();
-        let mut scopes = self.scopes();
-        let new = Scope {
-            address: projects.default_address_in(scopes.default_address(), |held| {
-                container.networks.contains_key(&held.name)
-            }),
-            local: projects.local_targets(&container.details.labels),
-        };
-        let batch = scopes.settle(container, new.clone());
-        (scopes.of(&container.details.id, new), batch)
+    /// Fixes the scope of an inspected container. The batch stores it.
+    pub(super) fn settle_scope(&mut self, container: &Summary) -> Batch {
+        let new = self.new_scope(container);
+        self.scopes.settle(container, new)
+    }
+
+    pub(super) fn scope_of(&self, container: &Summary) -> Scope {
+        self.scopes
+            .of(&container.details.id, self.new_scope(container))
+    }
+
+    /// Returns the scope that a container would get if it were created now.
+    fn new_scope(&self, container: &Summary) -> Scope {
+        let is_joined = |held: &HeldNetwork| container.networks.contains_key(&held.name);
+        let of_engine = self.scopes.default_address();
+        Scope {
+            address: self.projects.default_address_in(of_engine, is_joined),
+            local: self.projects.local_targets(&container.details.labels),
+        }
     }
 
     /// Returns a scope that is safe for each container that may be starting in the engine's
     /// network with this id.
     pub(super) fn scope_of_starting(&self, network: &str, candidates: &[Candidate]) -> Scope {
-        let projects = self.projects();
-        let networks = self.networks();
-        let scopes = self.scopes();
-        let network = networks.get(network);
+        let (projects, scopes) = (&self.projects, &self.scopes);
+        let network = self.networks.get(network);
         let is_it =
             |held: &HeldNetwork| network.is_some_and(|own| own.network == held.cluster_name());
         let address = projects.default_address_in(scopes.default_address(), is_it);
@@ -167,26 +191,16 @@ impl DockerState {
         })
     }
 
-    pub fn warnings(&self, containers: &Containers) -> Vec<DaemonWarning> {
-        // `weft attach` has read the labels of these.
-        let attached = containers
-            .attachments()
-            .containers_of(weft_model::objects::Engine::Docker);
-
-        let networks = self.networks();
-        let scopes = self.scopes();
-        let warnings = self.container_warnings.lock();
-        let of_networks =
-            networks
-                .warnings()
-                .iter()
-                .map(|(network, why)| DaemonWarning::DockerNetwork {
-                    network: network.clone(),
-                    why: why.clone(),
-                });
-        let warnings = warnings.iter().filter(|(id, _)| !attached.contains(*id));
-        let warnings = warnings.map(|(_, warning)| warning);
-        let of_containers = warnings.chain(scopes.warnings()).cloned();
+    /// Leaves out the containers whose ids `is_attached` accepts.
+    fn warnings(&self, is_attached: impl Fn(&str) -> bool) -> Vec<DaemonWarning> {
+        let of_networks = self.networks.warnings().iter();
+        let of_networks = of_networks.map(|(network, why)| DaemonWarning::DockerNetwork {
+            network: network.clone(),
+            why: why.clone(),
+        });
+        let warnings = self.container_warnings.iter();
+        let warnings = warnings.filter_map(|(id, warning)| (!is_attached(id)).then_some(warning));
+        let of_containers = warnings.chain(self.scopes.warnings()).cloned();
         of_networks
             .chain(of_containers.map(DaemonWarning::Stack))
             .collect()
@@ -210,17 +224,17 @@ mod tests {
     #[test]
     fn networks_are_restored_after_a_restart() {
         let mut stored = Stored::default();
-        let state = DockerState::default();
+        let mut state = State::default();
         let blue = EngineNetwork {
             network: Label::parse("blue").unwrap(),
             engine_gateway: false,
         };
-        stored.apply(&state.networks().add("7114", blue.clone()));
-        let unchanged = state.networks().add("7114", blue.clone());
+        stored.apply(&state.networks.add("7114", blue.clone()));
+        let unchanged = state.networks.add("7114", blue.clone());
         assert_eq!(unchanged, Batch::new());
-        let restored = DockerState::restore(&stored);
-        assert_eq!(restored.networks().get("7114"), Some(&blue));
-        stored.apply(&restored.networks().remove("7114"));
+        let mut restored = DockerState::restore(&stored).state.into_inner();
+        assert_eq!(restored.networks.get("7114"), Some(&blue));
+        stored.apply(&restored.networks.remove("7114"));
         assert_eq!(stored, Stored::default());
     }
 

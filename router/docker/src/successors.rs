@@ -28,9 +28,9 @@ impl Driver {
             && !summary.is_one_off()
             && let Ok(endpoint) = self.endpoint(&endpoint)
         {
+            let name = &summary.details.name;
             self.state
-                .replicas()
-                .note_replica(&summary.details.name, container, &endpoint);
+                .change(|state| state.replicas.note_replica(name, container, &endpoint));
         }
     }
 
@@ -42,7 +42,7 @@ impl Driver {
         options: &Options,
     ) -> Option<Endpoint> {
         // Names are unique, so the earlier container is gone or renamed if another has its name.
-        let mut replaced = self.state.replicas().replicas_in(network);
+        let mut replaced = self.state.read(|state| state.replicas.replicas_in(network));
         replaced.retain(|_, old| {
             self.private
                 .summary_of(&old.container)

@@ -94,7 +94,9 @@ async fn watch_engines(driver: &Arc<Driver>) {
             *driver.state.engine.lock().await = Some(engine.clone());
             let ended = watch_events(driver, &engine).await;
             *driver.state.engine.lock().await = None;
-            driver.state.clear_warnings();
+            driver
+                .state
+                .change(|state| state.container_warnings.clear());
             debug!(?ended, "disconnected from Docker");
         }
 
@@ -111,8 +113,7 @@ async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
     driver.engine_info(engine).await?;
     driver.core.may_write().await;
     let view = driver.core.view().context("the daemon is stopping")?;
-    let batch = default_address::update(engine, &driver.state, &view).await?;
-    driver.disk.write(None, batch);
+    default_address::update(engine, driver, &view).await?;
     drop(view);
 
     driver.sync_networks().await?;
@@ -183,11 +184,15 @@ fn handle_event(
         "kill" => return driver.on_signal(&container, event.signal()),
         "start" => driver.on_start(&container),
         "die" => {
-            driver.state.set_warning(&container, None);
+            driver
+                .state
+                .change(|state| state.set_warning(&container, None));
             driver.private.stopped(&container);
         }
         "destroy" => {
-            driver.state.set_warning(&container, None);
+            driver
+                .state
+                .change(|state| state.set_warning(&container, None));
             driver.private.remove(&container);
             driver.forget_scopes(|removed| removed == container);
             tokio::spawn(async move { driver.free_kept(|removed| removed == container).await });
@@ -224,7 +229,7 @@ impl Driver {
     /// Asks the engine for its id and directory, and stores them.
     pub(super) async fn engine_info(&self, engine: &Engine) -> Result<Info> {
         let info = engine.info().await?;
-        self.state.set_info(info.clone());
+        self.state.change(|state| state.info = Some(info.clone()));
         Ok(info)
     }
 }

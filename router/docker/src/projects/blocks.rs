@@ -86,8 +86,10 @@ impl Driver {
     /// Creates an endpoint for a container without a fixed address. If its project has set a
     /// subnet, the address is from there: programs in such projects admit clients by that subnet.
     pub(crate) async fn reserve_any(&self, network: NetworkName) -> Result<Endpoint, ApiError> {
-        let mut held = self.state.projects().held_networks().into_values();
-        let held = held.find(|held| held.subnet.is_some() && held.cluster_name() == network);
+        let held = self.state.read(|state| state.projects.held_networks());
+        let held = held
+            .into_values()
+            .find(|held| held.subnet.is_some() && held.cluster_name() == network);
         if let Some(held) = held {
             let mut random = Random::from_kernel();
             let candidates = free_addresses(&*self.core.current_view()?, &held, &mut random);

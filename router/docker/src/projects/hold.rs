@@ -69,7 +69,7 @@ impl Driver {
 
     pub async fn engine_state(&self) -> Result<EngineState, ApiError> {
         let engine = self.listed_engine().await?;
-        let info = self.state.info();
+        let info = self.state.read(|state| state.info.clone());
         let id = match info {
             Some(info) => info.id,
             None => self.engine_info(&engine).await?.id,
@@ -103,7 +103,7 @@ impl Driver {
             plan: view.plan,
             cluster_networks: view.networks.clone(),
             networks: networks.collect(),
-            default_address: self.state.scopes().default_address(),
+            default_address: self.state.read(|state| state.scopes.default_address()),
         })
     }
 
@@ -201,16 +201,16 @@ impl Driver {
     /// Adds the former bridges, the services' data, and the networks and services that commands
     /// with other files or profiles have used.
     fn add_what_is_stored(&self, project: &mut HeldProject, replaced: &[Listed]) {
-        let state = self.state.projects();
+        let held = self.state.read(|state| state.projects.held().clone());
         for network in &mut project.networks {
             let present = replaced.iter().filter(|found| found.name == network.name);
-            let stored = state.held().values().flat_map(|project| &project.networks);
+            let stored = held.values().flat_map(|project| &project.networks);
             let stored = stored.filter(|held| held.name == network.name);
             let stored = stored.filter_map(|held| held.bridge.clone());
             network.bridge = present.filter_map(Listed::as_bridge).chain(stored).next();
         }
 
-        let mut before = state.held().get(&project.name).cloned().unwrap_or_default();
+        let mut before = held.get(&project.name).cloned().unwrap_or_default();
         before.links.append(&mut project.links);
         before.links.retain(|_, links| !links.is_empty());
         before.local_ports.append(&mut project.local_ports);
@@ -249,8 +249,11 @@ impl Driver {
         }
         self.sync_networks_of(engine).await?;
 
-        let state = self.state.networks();
-        match names.iter().find_map(|name| state.warnings().get(name)) {
+        let warning = self.state.read(|state| {
+            let warnings = state.networks.warnings();
+            names.iter().find_map(|name| warnings.get(name)).cloned()
+        });
+        match warning {
             Some(warning) => Err(ApiError::conflict(warning)),
             None => Ok(()),
         }
@@ -262,7 +265,7 @@ impl Driver {
         let engine = self.listed_engine().await?;
         let _one_at_a_time = self.state.moving.lock().await;
 
-        let held = self.state.projects().held().clone();
+        let held = self.state.read(|state| state.projects.held().clone());
         let all = self.private.summaries();
         let Release {
             bridges,
@@ -375,8 +378,7 @@ impl Driver {
         network: &Listed,
     ) -> Result<(), ApiError> {
         // Otherwise the driver would create it again.
-        let batch = self.state.networks().remove(&network.id);
-        self.disk.write(None, batch);
+        self.store(|state| state.networks.remove(&network.id));
 
         let removed = engine.delete(&format!("/networks/{}", network.id)).await;
         removed.map(drop).map_err(|error| {
@@ -388,15 +390,11 @@ impl Driver {
     }
 
     pub(super) fn store_held(&self, name: &str, project: Option<HeldProject>) {
-        let batch = {
-            let mut state = self.state.projects();
-            let batch = state.set_held(name, project);
-            self.private.set_held(state.held().values());
+        self.store(|state| {
+            let batch = state.projects.set_held(name, project);
+            self.private.set_held(state.projects.held().values());
             batch
-        };
-        if !batch.is_empty() {
-            self.disk.write(None, batch);
-        }
+        });
     }
 }
 

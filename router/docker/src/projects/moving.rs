@@ -315,7 +315,7 @@ impl Driver {
         let Ok(_one_at_a_time) = self.state.moving.try_lock() else {
             return;
         };
-        let ids = self.state.projects().interrupted();
+        let ids = self.state.read(|state| state.projects.interrupted());
         if ids.is_empty() {
             return;
         }
@@ -336,7 +336,6 @@ impl Driver {
     }
 
     fn store_interrupted(&self, ids: Vec<String>) {
-        let batch = self.state.projects().set_interrupted(ids);
-        self.disk.write(None, batch);
+        self.store(|state| state.projects.set_interrupted(ids));
     }
 }

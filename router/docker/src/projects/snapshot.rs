@@ -84,7 +84,9 @@ impl Snapshot {
 
         Ok(Self {
             project: project.to_owned(),
-            held: driver.state.projects().held().get(project).cloned(),
+            held: driver
+                .state
+                .read(|state| state.projects.held().get(project).cloned()),
             names,
             listed: listed.to_vec(),
             requests,
