@@ -1,21 +1,26 @@
 //! Finds out which network provides a container's default route and publishes its ports: the one
 //! with the highest `gw-priority`, and among equals the first in `docker run` or in the Compose
 //! file. By themselves, engines prefer the network with more gateways, or else the first by name.
+//!
+//! A driver can only offer gateways, and only when a container joins. The engine then selects among
+//! the offers whenever the container's networks change (`Endpoint.Less` in libnetwork).
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use ipnet::{IpNet, Ipv4Net};
 use serde::Deserialize;
 use serde_json::json;
 use tracing::debug;
 use weft_host::containers::private_names::netns_at;
 use weft_host::engine::summary::RequestedPort;
 use weft_model::objects::{COMPOSE_SERVICE_LABEL, Target};
-use weft_model::{Label, NetworkName};
+use weft_model::{EndpointId, Label, NetworkName};
 
-use super::candidate::Candidate;
+use super::candidate::{Candidate, DefaultRoute};
 use super::engine::encoded;
 use super::inspected::Joined;
 use super::messages::EndpointRequest;
@@ -29,16 +34,27 @@ const LIST_TIMEOUT: Duration = Duration::from_millis(300);
 /// with the same port.
 const LIST_TIMEOUT_FOR_PORTS: Duration = Duration::from_secs(5);
 
-/// Network that provides a container's default route.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum DefaultRoute {
-    /// weft's network, for IPv4 and IPv6. Engines prefer it to networks with a gateway for only one
-    /// of them.
-    Weft,
-    /// Unknown, so the engine chooses by the networks' names.
-    Unknown,
-    /// Another network.
-    Other,
+/// Whether the engine prefers a network to weft's, if that offers only an IPv4 gateway. Each comes
+/// with its `gw-priority`.
+fn is_preferred(network: (&NetworkRole, i64), weft: (&NetworkRole, i64)) -> bool {
+    let is_first = (Reverse(network.1), &network.0.name) < (Reverse(weft.1), &weft.0.name);
+    is_first && !network.0.bridge_subnets.is_empty()
+}
+
+/// Decides for a container in the network with the id `own` by its routes through other networks.
+fn route_beside(others: &BTreeSet<IpNet>, networks: &Networks, own: &str) -> DefaultRoute {
+    if !others.contains(&Ipv4Net::default().into()) {
+        return DefaultRoute::Weft;
+    }
+
+    // The priorities are unknown. If they differ, the engine follows them, as the user wants.
+    let mut bridges = others.iter().filter_map(|to| networks.bridge_with(to));
+    match networks.role(own) {
+        Some(own) if bridges.any(|bridge| is_preferred((bridge, 0), (own, 0))) => {
+            DefaultRoute::Bridge
+        }
+        _ => DefaultRoute::Other,
+    }
 }
 
 /// Container in the engine's list. Unlike the details of a container, an engine returns the list
@@ -66,8 +82,9 @@ struct NetworkSettings {
 }
 
 impl Listed {
-    /// `known` returns the role and id of a network by its name or id.
-    fn default_route<'a>(&self, known: impl Fn(&str) -> Option<&'a NetworkRole>) -> DefaultRoute {
+    /// `own` is the id of the network that the container joins.
+    fn default_route(&self, all: &Networks, own: &str) -> DefaultRoute {
+        let known = |name: &str| all.role(name);
         let first = match self.host_config.network_mode.as_str() {
             "default" => "bridge",
             name => name,
@@ -89,12 +106,20 @@ impl Listed {
             .filter(|(_, priority)| Some(*priority) == highest);
         let joined: Vec<_> = joined.map(|(network, _)| *network).collect();
 
+        let own = networks.iter().find(|(network, _)| network.id == own);
+        let other = match own {
+            Some(own) if networks.iter().any(|one| is_preferred(*one, *own)) => {
+                DefaultRoute::Bridge
+            }
+            _ => DefaultRoute::Other,
+        };
+
         let first = known(first);
         // The container may have left its first network.
         let is_in_first = first.is_some_and(|first| joined.contains(&first));
         match first {
             Some(first) if first.role == Role::Weft && is_in_first => DefaultRoute::Weft,
-            _ if joined.iter().any(|network| network.role == Role::External) => DefaultRoute::Other,
+            _ if joined.iter().any(|network| network.role == Role::External) => other,
             Some(_) => DefaultRoute::Weft,
             None => DefaultRoute::Unknown,
         }
@@ -109,34 +134,44 @@ impl Driver {
         let is_running = netns.is_some_and(|netns| self.private.knows(netns));
         if !is_running {
             let starting = self.starting_for(request, LIST_TIMEOUT).await;
-            if let Some(route) = self.common_route(&starting) {
+            let routes = starting.iter().map(|listed| self.route_of(listed, request));
+            if let Some(route) = routes.reduce(DefaultRoute::or) {
                 return route;
             }
         }
 
-        match self.has_other_default_route(request).await {
-            Some(true) => DefaultRoute::Other,
-            Some(false) => DefaultRoute::Weft,
+        match self.other_routes(request).await {
+            Some(others) => self
+                .state
+                .read(|state| route_beside(&others, &state.networks, &request.network)),
             None => DefaultRoute::Unknown,
         }
     }
 
-    /// Returns the route that all of these containers need; `None` without containers.
-    fn common_route(&self, containers: &[Listed]) -> Option<DefaultRoute> {
-        let routes: Vec<DefaultRoute> = self.state.read(|state| {
-            let known = |name: &str| state.networks.role(name);
-            containers
-                .iter()
-                .map(|listed| listed.default_route(known))
-                .collect()
-        });
-        let mut routes = routes.into_iter();
-        let first = routes.next()?;
-        if routes.all(|route| route == first) {
-            Some(first)
-        } else {
-            Some(DefaultRoute::Unknown)
+    fn route_of(&self, container: &Listed, request: &EndpointRequest) -> DefaultRoute {
+        self.state
+            .read(|state| container.default_route(&state.networks, &request.network))
+    }
+
+    /// Returns the container of an endpoint if it runs, as when it leaves another network.
+    fn running_container(&self, endpoint: EndpointId) -> Option<Candidate> {
+        let netns = self.containers.namespace_of(endpoint)?;
+        let number = weft_kernel::netns_number(netns.as_fd()).ok()?;
+        if !self.private.knows(number) {
+            return None;
         }
+
+        let id = self
+            .containers
+            .attachments()
+            .container(&endpoint)?
+            .to_owned();
+        Some(Candidate {
+            names: self.private.names_of(&id).into_iter().collect(),
+            labels: self.private.summary_of(&id)?.details.labels.clone(),
+            route: DefaultRoute::Weft,
+            id,
+        })
     }
 
     /// Returns the containers that a request may be for. Empty if the engine doesn't answer.
@@ -192,12 +227,21 @@ impl Driver {
     }
 
     /// Returns the containers that a request may be for. Empty if the engine doesn't answer.
-    pub(super) async fn candidates(&self, request: &EndpointRequest) -> Vec<Candidate> {
+    pub(super) async fn candidates(
+        &self,
+        endpoint: EndpointId,
+        request: &EndpointRequest,
+    ) -> Vec<Candidate> {
+        if let Some(running) = self.running_container(endpoint) {
+            return vec![running];
+        }
+
         let starting = self
             .starting_for(request, LIST_TIMEOUT_FOR_PORTS)
             .await
             .into_iter();
         let names = starting.map(|listed| {
+            let route = self.route_of(&listed, request);
             let labels = listed.labels.unwrap_or_default();
             let service = labels.get(COMPOSE_SERVICE_LABEL).map(String::as_str);
             let own = listed.names.iter().map(|name| name.trim_start_matches('/'));
@@ -207,6 +251,7 @@ impl Driver {
                 id: listed.id,
                 names: names.into_iter().collect(),
                 labels,
+                route,
             }
         });
         names.collect()
@@ -248,12 +293,12 @@ impl Driver {
     }
 
     /// Returns `None` if the container has no namespace yet.
-    async fn has_other_default_route(&self, request: &EndpointRequest) -> Option<bool> {
+    async fn other_routes(&self, request: &EndpointRequest) -> Option<BTreeSet<IpNet>> {
         let target = Target::Netns(request.sandbox_key.clone());
         let plan = self.core.current_view().ok()?.plan;
         let check = tokio::task::spawn_blocking(move || {
             let netns = weft_kernel::open_netns(&target).ok()?;
-            weft_kernel::has_other_default_route(netns.as_fd(), &plan).ok()
+            weft_kernel::other_routes(netns.as_fd(), &plan).ok()
         });
         check.await.ok()?
     }

@@ -30,8 +30,7 @@ use weft_model::objects::{
 use weft_model::view::View;
 use weft_model::{EndpointId, ErrorKind, NetworkName};
 
-use super::candidate::Candidate;
-use super::default_route::DefaultRoute;
+use super::candidate::{Candidate, DefaultRoute};
 use super::messages::{
     AddressRequest, EndpointRequest, GENERIC, Interface, InterfaceName, Joined, NetworkRequest,
     PoolRequest, PortBinding, StaticRoute,
@@ -289,7 +288,13 @@ impl Driver {
         bindings: &[PortBinding],
         may_wait: bool,
     ) -> Result<bool, ApiError> {
-        let mut candidates = self.candidates(request).await;
+        let mut candidates = self.candidates(id, request).await;
+        // From Docker 28 on, a container joins its networks in any order, and the best one so far
+        // is asked to publish. These ports are about to move to a bridge.
+        let routes = candidates.iter().map(|candidate| candidate.route);
+        if routes.reduce(DefaultRoute::or) == Some(DefaultRoute::Bridge) {
+            return Ok(true);
+        }
 
         let _publishing = self.containers.ports.lock().await;
         let view = self.core.current_view()?;
@@ -542,7 +547,7 @@ fn joined(
 
     let has_gateway4 = matches!(
         default_route,
-        Some(DefaultRoute::Weft | DefaultRoute::Unknown)
+        Some(DefaultRoute::Weft | DefaultRoute::Unknown | DefaultRoute::Bridge)
     );
     let has_gateway6 = ipv6 && default_route == Some(DefaultRoute::Weft);
     Joined {

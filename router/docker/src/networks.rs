@@ -130,9 +130,15 @@ impl Listed {
             _ if self.internal => Role::Internal,
             _ => Role::External,
         };
+        let has_gateway = self.driver == "bridge" && role == Role::External;
+        let subnets = self
+            .subnets()
+            .filter(|net| has_gateway && net.addr().is_ipv4());
         NetworkRole {
             id: self.id.clone(),
+            name: self.name.clone(),
             role,
+            bridge_subnets: subnets.map(|net| net.trunc()).collect(),
         }
     }
 }
@@ -171,9 +177,7 @@ impl Driver {
         };
 
         let listed: Vec<Listed> = engine.get("/networks").await?;
-        let roles = listed
-            .iter()
-            .map(|found| (found.name.clone(), found.role()));
+        let roles = listed.iter().map(Listed::role);
         self.state.change(|state| state.networks.set_roles(roles));
         let held = self.state.read(|state| state.projects.held_networks());
         for found in listed.iter().filter(|listed| listed.is_ours()) {

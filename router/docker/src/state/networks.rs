@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use weft_core::store::{Batch, Stored, Table};
 use weft_model::NetworkName;
@@ -34,7 +35,10 @@ pub(crate) enum Role {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NetworkRole {
     pub(crate) id: String,
+    pub(crate) name: String,
     pub(crate) role: Role,
+    /// The IPv4 subnets of a bridge that has a gateway. Empty for other networks.
+    pub(crate) bridge_subnets: Vec<IpNet>,
 }
 
 #[derive(Debug, Default)]
@@ -89,9 +93,16 @@ impl Networks {
         self.roles.get(name_or_id)
     }
 
-    /// Replaces the roles of all networks, each with its name.
-    pub(crate) fn set_roles(&mut self, all: impl Iterator<Item = (String, NetworkRole)>) {
-        let keyed = all.flat_map(|(name, role)| [(role.id.clone(), role.clone()), (name, role)]);
+    /// Returns the bridge with a gateway that has this IPv4 subnet.
+    pub(crate) fn bridge_with(&self, subnet: &IpNet) -> Option<&NetworkRole> {
+        let mut all = self.roles.values();
+        all.find(|network| network.bridge_subnets.contains(subnet))
+    }
+
+    /// Replaces the roles of all networks.
+    pub(crate) fn set_roles(&mut self, all: impl Iterator<Item = NetworkRole>) {
+        let keyed =
+            all.flat_map(|role| [(role.id.clone(), role.clone()), (role.name.clone(), role)]);
         self.roles = keyed.collect();
     }
 

@@ -111,11 +111,15 @@ fn the_highest_priority_provides_the_gateway_since_docker_28() {
         "two",
         &words("--network weft --network name=side,gw-priority=1"),
     );
-    docker.serve("late", &words("--network side --stop-timeout 0"));
+    docker.run(&words("network create zzz")).ok();
+    docker.serve("early", &words("--network side"));
+    docker.serve("late", &words("--network zzz --stop-timeout 0"));
     assert_eq!(["one", "two"].map(is_through_weft), [true, false]);
-    docker
-        .run(&words("network connect --gw-priority 1 weft late"))
-        .ok();
+    for name in ["early", "late"] {
+        let connect = format!("network connect --gw-priority 1 weft {name}");
+        docker.run(&words(&connect)).ok();
+    }
+    assert!(is_through_weft("early"));
     warns(&lab, &host, "gw-priority of container late");
     docker.run(&["restart", "late"]).ok();
     assert!(is_through_weft("late"));

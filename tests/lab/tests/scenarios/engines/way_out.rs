@@ -4,6 +4,8 @@
 use weft_lab::{Engine, Host};
 
 use super::docker::{Engines, is_published, reaches};
+use crate::external::name_server;
+use crate::labels::{servers_at, words};
 
 /// Interface of a container's default route.
 fn leads_out(engine: &Engine, container: &str) -> String {
@@ -57,15 +59,96 @@ fn the_first_bridge_network_keeps_ports_and_default_route() {
         reaches(lab, (&engines.on_h2, "db", "weft"), name, name);
         engines.is_led_by_its_bridge(name, port);
     }
-    // weft takes over from a network that the container leaves.
-    let leave = ["network", "disconnect", "bridge", "web"];
-    on_h1.run(&leave).ok();
-    let outside = engines.scene.outside.v4().to_string();
-    lab.wait("it reaches the outside", 20, || {
-        on_h1.fetch("web", &outside).stdout.starts_with("outside ")
+}
+
+#[test]
+fn ports_and_outside_names_work_after_a_container_leaves_its_bridge() {
+    let engines = Engines::new("docker-leaves", &[]);
+    let (scene, on_h1) = (&engines.scene, &engines.on_h1);
+    let docker = |line: &str| on_h1.run(&words(line)).ok();
+    let outside = scene.outside.v4();
+    let record = format!("--host-record=outside.example,{outside}");
+    let _server = name_server(&scene.lab, &scene.outside, &record);
+    docker("network create side");
+    let all = [
+        ("plain", "side", 8080),
+        ("web", "weft", 8081),
+        ("shop", "weft", 8082),
+    ];
+    for (name, second, port) in all {
+        on_h1.serve(name, &words(&format!("-p {port}:80 --dns {outside}")));
+        docker(&format!("network connect {second} {name}"));
+    }
+    docker("restart -t 0 shop");
+
+    for (name, second, port) in all {
+        engines.is_led_by_its_bridge(name, port);
+        docker(&format!("network disconnect bridge {name}"));
+        match second {
+            "weft" => is_published(scene, port, name),
+            _ => engines.is_led_by_its_bridge(name, port),
+        }
+        scene.lab.wait("it reaches the outside by name", 20, || {
+            on_h1
+                .fetch(name, "outside.example")
+                .stdout
+                .starts_with("outside ")
+        });
+    }
+}
+
+#[test]
+fn replicas_that_leave_their_bridges_share_their_port() {
+    let engines = Engines::new("docker-both-leave", &[]);
+    let (scene, both) = (&engines.scene, [&engines.on_h1, &engines.on_h2]);
+    for engine in both {
+        let name = engine.host().name();
+        engine.serve(name, &words("-p 8080:80"));
+        engine
+            .run(&words(&format!("network connect --alias web weft {name}")))
+            .ok();
+    }
+    reaches(
+        &scene.lab,
+        (both[0], "h1", "weft"),
+        "h2.weft.internal",
+        "h2",
+    );
+    reaches(
+        &scene.lab,
+        (both[1], "h2", "weft"),
+        "h1.weft.internal",
+        "h1",
+    );
+
+    for engine in both {
+        engine
+            .run(&["network", "disconnect", "bridge", engine.host().name()])
+            .ok();
+    }
+    scene.lab.wait("both answer at one host", 20, || {
+        servers_at(&scene.outside, &format!("{}:8080", scene.h1.v4())) == "h1 h2"
     });
-    on_h1.run(&["restart", "-t", "0", "web"]).ok();
-    is_published(&engines.scene, 8080, "web");
+}
+
+#[test]
+fn a_bridge_s_port_does_not_compete_with_the_cluster_s_since_docker_28() {
+    let engines = Engines::new("docker-any-order", &[]);
+    let on_h1 = &engines.on_h1;
+    on_h1.run(&words("network create side")).ok();
+    let at = engines.scene.h1.v4();
+    on_h1.serve(
+        "web",
+        &words(&format!("--network side --network weft -p {at}:8080:80")),
+    );
+    engines
+        .on_h2
+        .serve("far", &words("--network weft -p 8080:80"));
+    // The engine joins the networks in a random order.
+    for _ in 0..8 {
+        on_h1.run(&words("restart -t 0 web")).ok();
+        assert!(on_h1.run(&words("port web")).ok().contains("8080"));
+    }
 }
 
 #[test]
