@@ -29,7 +29,7 @@ use super::replicas::joins_replicas;
 use super::scopes::Scope;
 use super::sidecars::sidecars_of;
 use super::summarize::{port_bindings, summarize};
-use super::{DRIVER, Driver, ports};
+use super::{DRIVER, Driver, default_route, ports};
 
 /// Published ports on their way from one endpoint of a container to another.
 struct MovingPorts<'a> {
@@ -140,7 +140,7 @@ impl Driver {
                 )
             });
         }
-        self.update_warning(&inspected, ignored);
+        self.update_warning(&inspected, &view, ignored);
 
         // The container may have joined other networks.
         if let Some(netns) = attached {
@@ -332,7 +332,7 @@ impl Driver {
 
     /// Sets or ends a container's warning. `ignored` is a label, and the reason why the driver
     /// could not apply it.
-    fn update_warning(&self, inspected: &Inspected, ignored: Option<(&str, String)>) {
+    fn update_warning(&self, inspected: &Inspected, view: &View, ignored: Option<(&str, String)>) {
         let name = Label::near(inspected.name.trim_start_matches('/')).ok();
         let disconnected = self.private.summary_of(&inspected.id).filter(|c| {
             let has_no_network = c.has_left_its_network() && c.networks.is_empty();
@@ -353,7 +353,9 @@ impl Driver {
                 label: plain(format!("{label:.100}")),
                 why: plain(why),
             }),
-            _ => None,
+            _ => self
+                .state
+                .read(|state| default_route::warning(inspected, &state.networks, view)),
         };
         self.state
             .change(|state| state.set_warning(&inspected.id, warning));

@@ -17,12 +17,15 @@ use serde_json::json;
 use tracing::debug;
 use weft_host::containers::private_names::netns_at;
 use weft_host::engine::summary::RequestedPort;
+use weft_host::warning::stack::StackWarning;
 use weft_model::objects::{COMPOSE_SERVICE_LABEL, Target};
+use weft_model::text::plain;
+use weft_model::view::View;
 use weft_model::{EndpointId, Label, NetworkName};
 
 use super::candidate::{Candidate, DefaultRoute};
 use super::engine::encoded;
-use super::inspected::Joined;
+use super::inspected::{Inspected, Joined};
 use super::messages::EndpointRequest;
 use super::state::{NetworkRole, Networks, Role, State};
 use super::{Driver, ports};
@@ -55,6 +58,57 @@ fn route_beside(others: &BTreeSet<IpNet>, networks: &Networks, own: &str) -> Def
         }
         _ => DefaultRoute::Other,
     }
+}
+
+/// Returns a warning if the engine's choice for a running container is not the one that weft
+/// promises. No answer of a driver can prevent these cases.
+pub(super) fn warning(
+    inspected: &Inspected,
+    networks: &Networks,
+    view: &View,
+) -> Option<StackWarning> {
+    inspected.state.process()?;
+    let container = Label::near(inspected.name.trim_start_matches('/')).ok()?;
+    let settings = &inspected.network_settings;
+    let ours = |joined: &Joined| networks.get(&joined.network);
+    if settings
+        .joined()
+        .filter_map(ours)
+        .any(|network| network.engine_gateway)
+    {
+        return None;
+    }
+
+    let role = |joined: &Joined| networks.role(&joined.network).map(|network| network.role);
+    let could_route = |joined: &Joined| {
+        let network = ours(joined).and_then(|ours| view.network(ours.network.as_str()));
+        !joined.endpoint.is_empty() && network.is_some_and(|network| !network.internal)
+    };
+    let routes = |joined: &Joined| match role(joined) {
+        Some(Role::Weft) => !joined.gateway.is_empty(),
+        Some(Role::Internal) => false,
+        Some(Role::External) | None => true,
+    };
+    if settings.joined().any(could_route) && !settings.joined().any(routes) {
+        return Some(StackWarning::GatewayLost { container });
+    }
+
+    let network = &networks.role(&inspected.host_config.network_mode)?.name;
+    let first = settings.networks.as_ref()?.get(network)?;
+    let is_outranked = |other: &Joined| other.gw_priority > first.gw_priority;
+    // The engine lists only the ports that it publishes itself.
+    let mut bindings = settings
+        .ports
+        .iter()
+        .flat_map(BTreeMap::values)
+        .flatten()
+        .flatten();
+    let is_replaced =
+        could_route(first) && !settings.joined().any(is_outranked) && bindings.next().is_some();
+    is_replaced.then(|| StackWarning::BridgePreferred {
+        container,
+        network: plain(format!("{network:.100}")),
+    })
 }
 
 /// Container in the engine's list. Unlike the details of a container, an engine returns the list

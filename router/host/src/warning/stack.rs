@@ -24,6 +24,10 @@ pub enum StackWarning {
         #[serde(skip_serializing_if = "Option::is_none")]
         project: Option<String>,
     },
+    /// A container of Docker has left the only network that Docker knows a gateway of.
+    GatewayLost { container: Label },
+    /// A bridge publishes the ports of a container whose first network is weft's.
+    BridgePreferred { container: Label, network: String },
     /// The socket of `--docker-api` lacks the containers of a host.
     ListIncomplete { node: NodeName, why: String },
     /// The socket of `--docker-api` serves no list.
@@ -121,6 +125,8 @@ impl Classified for StackWarning {
             Self::PodAddressLost { pod, .. } => Class::ERROR.about(SubjectKind::Container, pod),
             Self::KubernetesUnreachable { .. } => Class::ERROR,
             Self::LabelIgnored { container, .. }
+            | Self::GatewayLost { container }
+            | Self::BridgePreferred { container, .. }
             | Self::DefaultAddressIgnored { container, .. } => {
                 Class::WARNING.about(SubjectKind::Container, container)
             }
@@ -165,6 +171,19 @@ impl Display for StackWarning {
                     ),
                 }
             }
+            Self::GatewayLost { container } => write!(
+                f,
+                "container {container} has left the network of its default route, so Docker \
+                 publishes none of its ports, and may not resolve outside names for it; to repair \
+                 that: {}",
+                command!("docker restart {}", container)
+            ),
+            Self::BridgePreferred { container, network } => write!(
+                f,
+                "the ports of container {container} are open on this host only, because Docker \
+                 prefers a bridge to its first network \"{network}\"; give that network \
+                 gw-priority=1 (Docker 28), or use a bridge whose name sorts after it"
+            ),
             Self::ListIncomplete { node, why } => write!(
                 f,
                 "the socket of --docker-api lacks containers of {node}: {why}"

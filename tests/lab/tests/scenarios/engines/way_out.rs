@@ -5,7 +5,7 @@ use weft_lab::{Engine, Host};
 
 use super::docker::{Engines, is_published, reaches};
 use crate::external::name_server;
-use crate::labels::{servers_at, words};
+use crate::labels::{servers_at, warns, words};
 
 /// Interface of a container's default route.
 fn leads_out(engine: &Engine, container: &str) -> String {
@@ -161,6 +161,42 @@ fn a_weft_network_that_came_first_keeps_ports_and_the_default_route() {
     is_published(scene, 8080, "web");
     on_h1.run(&["restart", "-t", "0", "web"]).ok();
     is_published(scene, 8080, "web");
+}
+
+#[test]
+fn a_container_that_docker_leaves_without_a_gateway_is_reported() {
+    let engines = Engines::new("docker-no-gateway", &[]);
+    let (scene, on_h1) = (&engines.scene, &engines.on_h1);
+    on_h1.run(&words("network create zzz")).ok();
+    on_h1.serve("web", &words("--network zzz -p 8080:80"));
+    on_h1.run(&words("network connect weft web")).ok();
+    on_h1.run(&words("network disconnect zzz web")).ok();
+    warns(&scene.lab, &scene.h1, "docker restart web");
+
+    on_h1.run(&words("restart -t 0 web")).ok();
+    is_published(scene, 8080, "web");
+    scene.lab.wait("the warning ends", 20, || {
+        !scene.h1.status().to_string().contains("gateway-lost")
+    });
+}
+
+#[test]
+fn a_bridge_with_ipv6_that_docker_prefers_is_reported() {
+    let engines = Engines::new("docker-dual", &[]);
+    let (scene, on_h1) = (&engines.scene, &engines.on_h1);
+    for (name, bridge, port) in [("shop", "zzz", 8081), ("web", "aaa", 8080)] {
+        let create = format!("network create --ipv6 --subnet fd00:{port}::/64 {bridge}");
+        on_h1.run(&words(&create)).ok();
+        on_h1.serve(name, &words(&format!("--network weft -p {port}:80")));
+        on_h1.run(&["network", "connect", bridge, name]).ok();
+    }
+    is_published(scene, 8081, "shop");
+    warns(
+        &scene.lab,
+        &scene.h1,
+        "ports of container web are open on this host only",
+    );
+    assert!(!scene.h1.status().to_string().contains("container shop"));
 }
 
 #[test]
