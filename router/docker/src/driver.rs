@@ -198,7 +198,7 @@ impl Driver {
         }
 
         self.attacher
-            .change(|life| life.assign(&endpoint.id, request.endpoint))?;
+            .change(|life| life.assign(&endpoint.id, request.endpoint.clone()))?;
         if !limits.is_none() {
             self.describe(&endpoint.id, |endpoint| {
                 endpoint.labels.extend(limits.labels())
@@ -211,7 +211,7 @@ impl Driver {
             "" => assigned,
             _ => String::new(),
         };
-        let address6 = if weft_kernel::ipv6_available() {
+        let address6 = if self.gets_ipv6_address(&request) {
             if_missing(&requested.address6, format!("{}/128", plan.v6(endpoint.ip)))
         } else {
             String::new()
@@ -241,9 +241,10 @@ impl Driver {
             Some(self.default_route(&request).await)
         };
 
+        let ipv6 = self.gets_ipv6_routes(&request).await;
         let sandbox = request.sandbox_key;
         let joined = match self.attacher.request(Request::Join { id, sandbox }).await? {
-            Reply::Joined(interface) => joined(&view, &endpoint, interface, route),
+            Reply::Joined(interface) => joined(&view, &endpoint, interface, route, ipv6),
             other => return Err(unexpected(&other)),
         };
         Ok(serde_json::to_value(joined).expect("plain data always encodes"))
@@ -428,6 +429,8 @@ impl Driver {
         &self,
         request: EndpointRequest,
     ) -> Result<Value, ApiError> {
+        self.state
+            .change(|state| state.without_ipv6.remove(&request.endpoint));
         if let Some(id) = self.endpoint_of(&request.endpoint) {
             let docker_id = request.endpoint;
             self.attacher
@@ -527,11 +530,11 @@ fn joined(
     endpoint: &Endpoint,
     interface: String,
     default_route: Option<DefaultRoute>,
+    ipv6: bool,
 ) -> Joined {
     let number = view.plan.network_number(endpoint.ip);
     let gateway = IpAddr::from(gateway4(number));
     let gateway6 = IpAddr::from(gateway6(number));
-    let ipv6 = weft_kernel::ipv6_available();
 
     let mut static_routes = vec![StaticRoute::on_link(gateway)];
     if ipv6 {

@@ -59,6 +59,14 @@ pub(super) struct Info {
     pub(super) id: String,
     #[serde(rename = "DockerRootDir")]
     pub(super) root: PathBuf,
+    #[serde(rename = "ServerVersion", default)]
+    version: String,
+}
+
+impl Info {
+    pub(super) fn major_version(&self) -> Option<u32> {
+        self.version.split('.').next()?.parse().ok()
+    }
 }
 
 #[derive(Deserialize)]

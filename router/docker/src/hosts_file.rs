@@ -25,6 +25,8 @@ impl Driver {
     pub(super) async fn endpoint_info(&self, request: EndpointRequest) -> Result<Value, ApiError> {
         let id = self.endpoint_of(&request.endpoint);
         if let Some(endpoint) = id.and_then(|id| self.endpoint(&id).ok()) {
+            self.restore_ipv6_sysctl(&request, endpoint.id, endpoint.ip)
+                .await;
             let files = self.container_files();
             let correct = move || correct_all(&files.directory(), endpoint.ip);
             let _ = tokio::task::spawn_blocking(correct).await;

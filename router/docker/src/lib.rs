@@ -13,6 +13,7 @@
 //! | `projects.rs` | Compose projects: their networks, and their services on all hosts |
 //! | `container_files.rs` | the engine's files about containers that are starting |
 //! | `hosts_file.rs` | corrects `/etc/hosts` in containers of Docker 28 |
+//! | `ipv6.rs` | containers that disable IPv6 |
 //! | `replicas.rs` | keeps clients away from containers that start or stop |
 //! | `away.rs` | answers the engine while no daemon runs |
 //! | `state.rs`, `stored.rs` | networks, replicas and projects of the engine |
@@ -37,6 +38,7 @@ mod driver;
 mod engine;
 mod hosts_file;
 mod inspected;
+mod ipv6;
 mod kept_addresses;
 mod messages;
 mod networks;

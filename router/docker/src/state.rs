@@ -6,7 +6,7 @@ mod networks;
 mod projects;
 mod replicas;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
@@ -41,6 +41,8 @@ pub(super) struct State {
     pub(super) replicas: Replicas,
     /// Warnings by the id of a running container.
     pub(super) container_warnings: BTreeMap<String, StackWarning>,
+    /// The engine's ids of the endpoints whose containers have disabled IPv6.
+    pub(super) without_ipv6: BTreeSet<String>,
     pub(super) info: Option<Info>,
 }
 

@@ -62,7 +62,7 @@ pub use linux::carriers::esp_port::EspPort;
 pub use linux::carriers::udp_route::UdpRoute;
 pub use linux::container::dns_redirect::{DnsRedirect, Queries, RedirectTarget, unredirected};
 pub use linux::container::engine_resolver::{ENGINE_RESOLVER, ResolverAccess};
-pub use linux::container::engine_veth::complete_engine_veth;
+pub use linux::container::engine_veth::{complete_engine_veth, disable_ipv6, has_ipv6_disabled};
 pub use linux::container::group_socket::GroupSocket;
 pub use linux::container::limits::LimitReport;
 pub use linux::container::pseudo_clients;

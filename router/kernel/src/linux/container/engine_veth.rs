@@ -84,6 +84,30 @@ impl WeftNetns {
     }
 }
 
+/// Whether a container has no IPv6 on its loopback interface, which is Docker's test too.
+pub fn has_ipv6_disabled(netns: &OwnedFd) -> Result<bool> {
+    inside(netns.as_fd(), || !sysctl::ipv6_enabled("lo"))
+        .doing(|| "enter the container's namespace".into())
+}
+
+/// Disables IPv6 on the container's interface with this address.
+pub fn disable_ipv6(netns: &OwnedFd, ip: Ipv4Addr) -> Result<()> {
+    let doing = || format!("disable IPv6 on the interface with {ip} in the container");
+    inside(netns.as_fd(), || {
+        let ns = Namespace::open().doing(doing)?;
+        let assigned = ns.rtnl.addresses().doing(doing)?;
+        let own = assigned.iter().find(|address| address.net.addr() == ip);
+        let links = ns.rtnl.links().doing(doing)?;
+        let link = own.and_then(|own| links.iter().find(|link| link.index == own.device));
+        if let Some(link) = link {
+            let switch = format!("net/ipv6/conf/{}/disable_ipv6", link.name);
+            sysctl::ensure(&switch, "1").doing(doing)?;
+        }
+        Ok(())
+    })
+    .doing(doing)?
+}
+
 /// Adds the settings that engines don't make: permanent neighbours, the route to virtual IPs, and
 /// routes for replies. Returns the interface's name in the container, or `None` if it does not
 /// exist yet or is down.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use weft_lab::{Engine, Host, Lab};
 
 use crate::firewalls::Scene;
+use crate::labels::words;
 
 /// Hosts `h1` and `h2`, each with an engine, in one cluster.
 pub(super) struct Engines {
@@ -209,6 +210,40 @@ fn containers_with_disabled_ipv6_find_others_and_are_found() {
     }
     let log = scene.h1.log();
     assert!(!log.contains("can't configure the container"), "{log}");
+}
+
+#[test]
+fn sysctls_disable_ipv6_as_on_a_bridge_since_docker_28() {
+    let engines = Engines::new("docker-sysctls", &[]);
+    let on_h1 = &engines.on_h1;
+    on_h1
+        .run(&words("network create --ipv6 --subnet fd00:6::/64 dual"))
+        .ok();
+    engines.on_h2.serve("far", &["--network", "weft"]);
+    let of_interface =
+        ",driver-opt=com.docker.network.endpoint.sysctls=net.ipv6.conf.IFNAME.disable_ipv6=1";
+    let of_container = " --sysctl net.ipv6.conf.all.disable_ipv6=1";
+    let show = "cat /proc/sys/net/ipv6/conf/eth0/disable_ipv6; ip -6 addr show eth0; ip -6 route";
+    // Docker 28 can't start a container with the first sysctl on a bridge that has IPv6.
+    for (name, sysctl, bridge) in [
+        ("one", of_interface, "bridge"),
+        ("all", of_container, "dual"),
+    ] {
+        for network in [bridge, "weft"] {
+            let run = format!("run --rm --network name={network}{sysctl} lab sh -c");
+            let shown = on_h1.run(&[&words(&run)[..], &[show]].concat()).ok();
+            assert_eq!(shown.trim(), "1", "{network}{sysctl}");
+        }
+        on_h1.serve(name, &words(&format!("--network name=weft{sysctl}")));
+        reaches(&engines.scene.lab, (on_h1, name, "weft"), "far", "far");
+        reaches(
+            &engines.scene.lab,
+            (&engines.on_h2, "far", "weft"),
+            name,
+            name,
+        );
+        assert_eq!(on_h1.exec(name, &["sh", "-c", show]).ok().trim(), "1");
+    }
 }
 
 #[test]
