@@ -265,7 +265,8 @@ impl Driver {
         let is_ours =
             |name: &str, id: &str| self.state.read(|state| state.networks.is_on_weft(name, id));
         let mut container = inspected.private(is_ours);
-        let mut summary = summarize(&inspected, data, is_ours);
+        let stop_timeout = self.state.read(|state| state.default_stop_timeout);
+        let mut summary = summarize(&inspected, data, stop_timeout, is_ours);
         let mut joined = inspected.network_settings.networks.iter().flatten();
         summary.lacks_endpoint = summary.state.is_running()
             && joined.any(|(name, joined)| {

@@ -2,6 +2,7 @@
 //! connection.
 
 mod events;
+mod stop_timeout;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -208,7 +209,7 @@ pub(super) fn escaped(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
-/// Event of a container or network.
+/// Event of a container, a network, a volume or the engine itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(crate) struct Event {
@@ -237,6 +238,10 @@ impl Event {
     /// Returns the number of the signal in the event `kill`.
     pub(super) fn signal(&self) -> Option<i32> {
         self.actor.attributes.get("signal")?.parse().ok()
+    }
+
+    pub(super) fn is_of_engine(&self) -> bool {
+        self.r#type == "daemon"
     }
 
     pub(super) fn is_of_volume(&self) -> bool {

@@ -44,6 +44,8 @@ pub(super) struct State {
     /// The engine's ids of the endpoints whose containers have disabled IPv6.
     pub(super) without_ipv6: BTreeSet<String>,
     pub(super) info: Option<Info>,
+    /// The engine's seconds for containers without their own, if it sets any.
+    pub(super) default_stop_timeout: Option<i64>,
 }
 
 /// Owner of the driver's state. Its asynchronous locks keep long operations from overlapping.

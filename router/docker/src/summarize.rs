@@ -22,6 +22,7 @@ const MAX_STOP_TIMEOUT_SECS: u64 = 86_400;
 pub(super) fn summarize(
     container: &Inspected,
     data: Vec<DataMount>,
+    default_stop_timeout: Option<i64>,
     is_ours: impl Fn(&str, &str) -> bool,
 ) -> Summary {
     let settings = &container.network_settings;
@@ -52,7 +53,8 @@ pub(super) fn summarize(
     details.limit_labels();
     let host_config = &container.host_config;
     let config = &container.config;
-    let stop_timeout = u64::try_from(config.stop_timeout.unwrap_or(STOP_TIMEOUT_SECS));
+    let stop_timeout = config.stop_timeout.or(default_stop_timeout);
+    let stop_timeout = u64::try_from(stop_timeout.unwrap_or(STOP_TIMEOUT_SECS));
     let stop_timeout = stop_timeout.unwrap_or(u64::MAX).min(MAX_STOP_TIMEOUT_SECS);
     Summary {
         details,
@@ -176,6 +178,7 @@ mod tests {
         summarize(
             &serde_json::from_value(inspected).unwrap(),
             Vec::new(),
+            None,
             |_, _| true,
         )
     }

@@ -111,6 +111,10 @@ async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
     let mut events = engine.events().await?;
     // Containers can start from now on, and need the engine's directory.
     driver.engine_info(engine).await?;
+    let stop_timeout = engine.default_stop_timeout().await;
+    driver
+        .state
+        .change(|state| state.default_stop_timeout = stop_timeout);
     driver.core.may_write().await;
     let view = driver.core.view().context("the daemon is stopping")?;
     default_address::update(engine, driver, &view).await?;
@@ -141,6 +145,8 @@ async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
                 if event.changes_networks() {
                     // `docker system prune` removes networks that no container uses.
                     driver.sync_networks().await?;
+                } else if event.is_of_engine() {
+                    driver.on_reload(engine, &event).await?;
                 } else if !event.is_of_volume() {
                     handle_event(driver, engine, &mut inspections, &event);
                 }
@@ -226,6 +232,18 @@ fn handle_event(
 }
 
 impl Driver {
+    /// Applies the engine's new stop timeout to all containers.
+    async fn on_reload(&self, engine: &Engine, event: &Event) -> Result<()> {
+        let new = event.default_stop_timeout();
+        let old = self
+            .state
+            .change(|state| std::mem::replace(&mut state.default_stop_timeout, new));
+        if new != old {
+            self.describe_containers(engine).await?;
+        }
+        Ok(())
+    }
+
     /// Asks the engine for its id and directory, and stores them.
     pub(super) async fn engine_info(&self, engine: &Engine) -> Result<Info> {
         let info = engine.info().await?;

@@ -75,10 +75,10 @@ impl Events {
 
 async fn open(engine: &Engine, since: Duration, max_silence: Duration) -> Result<Lines> {
     let filters = json!({
-        "type": ["container", "network", "volume"],
+        "type": ["container", "network", "volume", "daemon"],
         "event": [
             "create", "start", "rename", "kill", "die", "destroy", "connect", "disconnect",
-            "health_status", "pause", "unpause",
+            "health_status", "pause", "unpause", "reload",
         ],
     });
     let path = format!(

@@ -70,6 +70,18 @@ pub fn is_served(socket: &Path) -> bool {
     inode(socket).is_some_and(is_accepted)
 }
 
+/// Returns the id of the engine's process, which has this socket.
+pub fn process(socket: &Path) -> Option<u32> {
+    let inode = [inode(socket)?];
+    let is_engine = |pid: &u32| {
+        let name = fs::read_to_string(format!("/proc/{pid}/comm"));
+        name.is_ok_and(|name| name.starts_with("dockerd"))
+    };
+    processes()
+        .filter(is_engine)
+        .find(|pid| has_socket(*pid, &inode))
+}
+
 /// Whether any process except the service manager has the socket.
 fn is_accepted(inode: String) -> bool {
     let inode = [inode];

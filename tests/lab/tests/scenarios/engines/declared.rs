@@ -124,3 +124,32 @@ fn the_highest_priority_provides_the_gateway_since_docker_28() {
     docker.run(&["restart", "late"]).ok();
     assert!(is_through_weft("late"));
 }
+
+/// Engines before 29.7 refuse the key, so the test adds it after the engine has read its file.
+#[test]
+fn drains_use_the_engine_s_default_stop_timeout() {
+    let lab = Lab::new("docker-stop-timeout");
+    let host = lab.host("h1", &lab.subnet("a"));
+    let file = host.dir().join("daemon.json");
+    std::fs::write(&file, "{}").unwrap();
+    let docker = Engine::docker(&host, &[&format!("--config-file={}", file.display())]);
+    std::fs::write(&file, r#"{"default-stop-timeout": 42}"#).unwrap();
+    host.up(&[]);
+    lab.wait("Docker has the network", 20, || {
+        docker.run(&words("network inspect weft")).is_ok()
+    });
+
+    let socket = host.socket().display().to_string();
+    for (name, flag, seconds) in [("web", "--init=false", 42), ("db", "--stop-timeout=3", 3)] {
+        let project =
+            format!("-l com.docker.compose.project={name} -l com.docker.compose.service=a");
+        docker.serve(name, &words(&format!("--network weft {project} {flag}")));
+        let url = format!("http://weft/v1/compose/projects/{name}/replicas");
+        lab.wait(&format!("{name} has {seconds} s"), 20, || {
+            let replicas = host
+                .run(&["curl", "-sS", "--unix-socket", &socket, &url])
+                .json();
+            replicas[0]["stop_timeout_secs"] == seconds
+        });
+    }
+}
