@@ -10,7 +10,7 @@
 //!
 //! | other name | answer |
 //! |---|---|
-//! | `all.NAME`, Swarm's `tasks.NAME` | every endpoint of that name or service, in any state |
+//! | `all.NAME`, Swarm's `tasks.NAME` | every container of that name or service once, in any state |
 //! | `nearest.NAME` | the ready endpoints on the client's host, or else all ready ones |
 //! | `NAME.NETWORK` | endpoints of that name in that network |
 //! | the same with underscores | the same with hyphens |
@@ -25,6 +25,7 @@
 //!
 //! Reverse names of the range and of the cluster's IPv6 prefix resolve to the service, the host, or
 //! the endpoint's first name that resolves to the address. Behind a service, that is `all.NAME`.
+//! Replicas of Compose that share their first name get a name that only they have.
 //!
 //! Endpoints of a host that went down keep their names for a minute, unless live ones have them.
 //!

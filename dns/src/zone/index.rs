@@ -51,8 +51,7 @@ impl Index {
         let mut own_host = None;
         for (index, endpoint) in (0u32..).zip(&view.endpoints) {
             if endpoint.is_workload() {
-                let names = endpoint.names.iter();
-                let names = names.map(Label::as_str).chain(endpoint.full_names());
+                let names = all_names(endpoint);
                 containers.extend(names.map(|name| (hash.hash_one(name), index)));
                 continue;
             }
@@ -177,8 +176,7 @@ fn project_names(view: &View, hash: &RandomState) -> HashSet<u64> {
     // Other engines announce no projects.
     for Away { endpoint, .. } in view.away.iter().filter(|away| !away.is_removed) {
         if let Some(project) = endpoint.project() {
-            let names = endpoint.names.iter().map(Label::as_str);
-            let names = names.chain(endpoint.full_names());
+            let names = all_names(endpoint);
             hashes.extend(names.map(|name| hash.hash_one((project, name))));
         }
     }
@@ -235,6 +233,27 @@ pub(super) fn prefer(endpoints: &mut Vec<&Endpoint>, matches: impl Fn(&Endpoint)
     }
 }
 
+/// Keeps one endpoint of each container, in a network that is not internal if there is one.
+pub(super) fn keep_one_per_container(view: &View, endpoints: &mut Vec<&Endpoint>) {
+    let is_internal = |e: &Endpoint| view.network(e.network.as_str()).is_some_and(|n| n.internal);
+    endpoints.sort_by_key(|&e| (is_internal(e), &e.network));
+
+    // An engine's containers differ in their first names. Namesakes of `weft attach` need not.
+    let mut seen: HashMap<_, &Endpoint> = HashMap::new();
+    endpoints.retain(|&e| {
+        let first = *seen
+            .entry((e.node, e.project(), e.names.first()))
+            .or_insert(e);
+        let is_joined = e.project().is_some() || e.networks().contains(&first.network);
+        first.network == e.network || !is_joined
+    });
+}
+
+fn all_names(endpoint: &Endpoint) -> impl Iterator<Item = &str> {
+    let names = endpoint.names.iter().map(Label::as_str);
+    names.chain(endpoint.full_names())
+}
+
 /// Names of addresses, in order of preference.
 pub(super) struct Reverse(BTreeMap<IpAddr, Vec<String>>);
 
@@ -246,8 +265,28 @@ impl Reverse {
             names.add(service.vip.into(), service.spec.name.to_string());
         }
 
+        let mut holders: HashMap<(&NetworkName, &str), usize> = HashMap::new();
+        for endpoint in view.endpoints.iter().filter(|e| !e.is_spare) {
+            for name in all_names(endpoint) {
+                *holders.entry((&endpoint.network, name)).or_default() += 1;
+            }
+        }
+
         for endpoint in &view.endpoints {
             if endpoint.is_workload() {
+                // Compose numbers the replicas of each host from 1. The last of their own names is
+                // the container's id, which is also its default hostname.
+                let is_shared = |name: &str| holders.get(&(&endpoint.network, name)) > Some(&1);
+                let first = endpoint.names.first();
+                if endpoint.project().is_some()
+                    && first.is_some_and(|name| is_shared(name.as_str()))
+                {
+                    let own = all_names(endpoint).filter(|name| !is_shared(name));
+                    for name in own.map(str::to_owned).chain([endpoint.id.to_string()]) {
+                        names.add(endpoint.ip.into(), name);
+                    }
+                }
+
                 // A service of the same name, or a drain, keeps an endpoint out of the answer for
                 // its plain name.
                 let own = &endpoint.names;

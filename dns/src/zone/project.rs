@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use weft_model::NetworkName;
 use weft_model::objects::{Endpoint, Service, compose_network, query_name};
 
-use super::index::{Index, prefer};
+use super::index::{Index, keep_one_per_container, prefer};
 use super::{ClientKind, Interfaces, Reason, Resolution, Target, Zone};
 
 /// A container's Compose project, with the names that only its own host knows of. All names are as
@@ -179,6 +179,7 @@ impl Zone {
         let visible = self.index.visible(&self.view, client_kind, name);
         let mut own: Vec<&Endpoint> = visible.filter(|e| project.contains(e)).collect();
         prefer(&mut own, |endpoint| self.index.is_up(endpoint));
+        keep_one_per_container(&self.view, &mut own);
         Some(of_containers(own))
     }
 

@@ -8,7 +8,7 @@ use weft_model::objects::{Binding, Endpoint, Service};
 use weft_model::view::View;
 use weft_model::{EndpointId, ServiceName};
 
-use super::index::{Index, prefer};
+use super::index::{Index, keep_one_per_container, prefer};
 use super::project::is_called;
 use super::unstarted::without_other_projects;
 use super::{ClientKind, Zone, hyphenated};
@@ -267,6 +267,7 @@ impl Zone {
             None => self.index.visible(&self.view, client_kind, name).collect(),
         };
         prefer(&mut endpoints, |e| self.index.is_up(e));
+        keep_one_per_container(&self.view, &mut endpoints);
         endpoints
     }
 

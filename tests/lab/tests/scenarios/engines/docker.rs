@@ -176,6 +176,10 @@ fn a_container_is_in_several_networks_and_has_the_address_it_asks_for() {
         let allow = ["policy", "allow", "web", "example.com:443"];
         engines.scene.h1.weft(&allow).stdout.starts_with("web@")
     });
+    lab.wait("it is listed once", 20, || {
+        let answer = on_h1.exec("web", &words("nslookup -type=a tasks.web"));
+        answer.stdout.matches("Address: ").count() == 1
+    });
     on_h1.run(&["restart", "-t", "0", "web"]).ok();
     assert_eq!(address(on_h1, "web", "weft"), "10.32.0.77");
     reaches(lab, (on_h1, "web", "blue"), "blue", "blue");

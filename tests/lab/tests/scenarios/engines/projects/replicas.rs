@@ -94,3 +94,39 @@ fn new_global_copy_needs_the_label_only_for_data_of_its_own() {
     own[1].run("weft compose up -d web").ok();
     is_served_by(&engines, "h1 h2");
 }
+
+#[test]
+fn each_replica_is_listed_once_and_has_its_own_reverse_name() {
+    let engines = two_hosts("replicas-names");
+    let file = "services: { peer: { image: server, command: peer, networks: [front, back] } }\n\
+        networks: { front: {}, back: {} }";
+    let [one, two] = &on_both(&engines, "ring", file);
+    let look_up = |query: &str, prefix: &str| {
+        let answer = one
+            .run(&format!("docker compose exec peer nslookup {query}"))
+            .stdout;
+        let found = answer.lines().filter_map(|line| line.split_once(prefix));
+        Vec::from_iter(found.map(|(_, value)| value.to_owned()))
+    };
+    let addresses = |name: &str| look_up(&format!("-type=a {name}"), "Address: ");
+
+    // On a bridge, each name of a replica is its own.
+    one.run("docker compose up -d").ok();
+    assert_eq!(addresses("ring-peer-1").len(), 1);
+    one.run("docker compose down; weft compose up -d").ok();
+    two.run("weft compose up -d peer").ok();
+    engines.scene.lab.wait("both replicas are known", 20, || {
+        addresses("peer").len() == 2
+    });
+
+    assert_eq!(addresses("tasks.peer.weft.internal").len(), 2);
+    let all = addresses("tasks.peer");
+    assert_eq!(all.len(), 2, "{all:?}");
+    let hostnames = [one, two].map(|part| part.run("docker compose exec peer hostname").ok());
+    for address in all {
+        let name = look_up(&address, "name = ").remove(0);
+        assert!(hostnames.iter().any(|own| name.starts_with(own)), "{name}");
+        let own = addresses(&name);
+        assert!(own.contains(&address) && own.len() <= 2, "{name}: {own:?}");
+    }
+}
