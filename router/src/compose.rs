@@ -13,10 +13,10 @@
 //! | `vips.rs` | virtual IPs for `endpoint_mode: vip` |
 //! | `start.rs`, `orphans.rs`, `resume.rs`, `stop.rs`, `vacate.rs`, `release.rs`, `list.rs` | the commands |
 
-mod claim;
 mod docker;
 mod elsewhere;
 mod exposure;
+mod layout;
 mod list;
 mod orphans;
 mod program;
@@ -26,6 +26,7 @@ mod resume;
 mod rollback;
 mod start;
 mod stop;
+mod turn;
 mod update;
 mod vacate;
 mod vips;
@@ -74,6 +75,9 @@ pub(crate) struct ComposeArgs {
     /// Move containers from bridges even if this host's firewall then closes their ports
     #[arg(long)]
     close_ports: bool,
+    /// Go on although the command could split or lose data in these ways
+    #[arg(long, value_name = "CODE", value_delimiter = ',')]
+    accept: Vec<weft_compose::plan::Risk>,
     /// Arguments for Docker Compose
     #[arg(
         required = true,

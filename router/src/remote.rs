@@ -31,8 +31,9 @@ pub(crate) use addresses::{FOR_VARIABLE, VIA_VARIABLE};
 pub(crate) use copies::Copies;
 pub(crate) use host::PROGRAMS;
 pub(crate) use run::{
-    AWAITS_REPLICAS_VARIABLE, DEFERRED_STATUS, MAY_DEFER_VARIABLE, NEXT_STAGE_STATUS,
-    ROLLBACK_STATUS, ROLLBACK_VARIABLE, ROLLOUT_VARIABLE, RunRequest, STAGE_VARIABLE, run,
+    AWAITS_REPLICAS_VARIABLE, DEFERRED_STATUS, LATER_HOSTS_VARIABLE, MAY_DEFER_VARIABLE,
+    NEXT_STAGE_STATUS, ROLLBACK_STATUS, ROLLBACK_VARIABLE, ROLLOUT_VARIABLE, RunRequest,
+    STAGE_VARIABLE, run,
 };
 pub(crate) use up::{Row, UpRequest, up};
 pub(crate) use upgrade::{UpgradeArgs, upgrade};

@@ -30,7 +30,7 @@ declare -A app_packages=(
 # Topics of scenarios that have a step of their own. All others belong to the step `lab`.
 separate_topics=(apps:: engines:: large::sessions overload:: packages:: protocol::python:: released:: stacks:: static_program:: ui::page:: unattended::)
 # Topics with engines that test only weft's own decisions, which are the same with each version of an engine.
-versionless_topics=(engines::apply:: engines::firewalls::generated:: engines::projects::{exposure,generated,homes,layouts,remote,replicas,stories}::)
+versionless_topics=(engines::apply:: engines::firewalls::generated:: engines::projects::{exposure,generated,layouts,placement,remote,replicas,stories}::)
 # The simulator's test that plain tests/run includes.
 first_seeds=clusters::seeds_0_to_9_keep_every_promise
 # Virtual environment with the Python packages of tests/protocol.

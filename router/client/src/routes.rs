@@ -12,8 +12,8 @@ use weft_inspect::flows::map::data::Map;
 use weft_inspect::hosts::HostStatus;
 use weft_model::Label;
 use weft_model::compose::{
-    ClaimRequest, Claimed, EndingRequest, EngineState, HoldRequest, LeaveRequest, Left, Moved,
-    PlanRequest, ProjectState, ProjectVips, Replica, VacateRequest,
+    EndingRequest, EngineState, FactsRequest, HoldRequest, LeaveRequest, Left, Moved, PlanRequest,
+    ProjectFacts, ProjectState, ProjectVips, Replica, Statement, TurnRequest, VacateRequest,
 };
 use weft_model::control::{
     CallRequest, FindRequest, PeerRow, Readiness, Status, TokenReply, TokenRequest, Warning,
@@ -144,7 +144,9 @@ routes! {
     COMPOSE_VIPS: Get<ProjectVips> = "/v1/compose/projects/{name}/vips";
     COMPOSE_DRAIN: Post<EndingRequest, Drained> = "/v1/compose/drain";
     COMPOSE_PLAN: Post<PlanRequest, Empty> = "/v1/compose/plan";
-    COMPOSE_CLAIM: Post<ClaimRequest, Claimed> = "/v1/compose/claim";
+    COMPOSE_TURN: Post<TurnRequest, Option<String>> = "/v1/compose/turn";
+    COMPOSE_LAYOUT: Post<Statement, ()> = "/v1/compose/layout";
+    COMPOSE_FACTS: Post<FactsRequest, ProjectFacts> = "/v1/compose/facts";
     COMPOSE_VACATE: Post<VacateRequest, Vec<String>> = "/v1/compose/vacate";
     COMPOSE_HOLD: Post<HoldRequest, Moved> = "/v1/compose/hold";
     COMPOSE_RELEASE: Post<LeaveRequest, Left> = "/v1/compose/release";

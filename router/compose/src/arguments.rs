@@ -274,11 +274,23 @@ impl Arguments {
     }
 
     /// Returns the number of containers that the command line sets for a service.
-    fn scale(&self, service: &str) -> Option<usize> {
+    pub fn scale(&self, service: &str) -> Option<usize> {
         let operands = self.operands.iter().map(String::as_str);
         let words = self.values(&["--scale"]).chain(operands);
         let counts = words.filter_map(|word| word.strip_prefix(service)?.strip_prefix('='));
         counts.last()?.parse().ok()
+    }
+
+    /// Returns the command with further numbers of containers. They are in its flags, but not in its words.
+    #[must_use]
+    pub fn with_scales(&self, scales: &[(&String, usize)]) -> Self {
+        let mut scaled = self.clone();
+        let added = scales.iter().map(|(name, count)| format!("{name}={count}"));
+        scaled
+            .flags
+            .0
+            .extend(added.map(|value| ("--scale".to_owned(), Some(value))));
+        scaled
     }
 
     /// Returns the flag with which `up` scales a service as this command does.

@@ -59,9 +59,17 @@ pub(crate) fn is_global(service: &Service) -> bool {
     service.source["deploy"]["mode"] == "global"
 }
 
-/// Whether the file asks for one container in the whole cluster.
-pub fn is_single(service: &Service) -> bool {
-    service.source["deploy"]["replicas"] == 1
+/// Returns the number of containers that the file asks for in the whole cluster.
+pub(crate) fn replicas(service: &Service) -> Option<u16> {
+    let replicas = service.source["deploy"]["replicas"]
+        .as_u64()
+        .filter(|_| !is_global(service))?;
+    Some(u16::try_from(replicas).unwrap_or(u16::MAX))
+}
+
+/// Whether a constraint puts the service on one host.
+pub(crate) fn names_host(service: &Service, members: &BTreeSet<NodeName>) -> bool {
+    texts(service).any(|text| matches!(parse(text, members), Ok(Constraint::On(_))))
 }
 
 /// Returns the hosts that the file permits for a service; `None` without a constraint. A service

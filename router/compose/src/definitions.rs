@@ -36,6 +36,30 @@ pub(crate) fn definitions(model: &Model) -> Vec<ServiceDefinition> {
     all.collect()
 }
 
+/// Returns a hash of the settings that tell two environments apart. It leaves out paths, which differ
+/// between hosts, and the keys that versions of Compose write differently.
+pub fn digest(model: &Model) -> [u8; 32] {
+    let always = model
+        .services
+        .iter()
+        .filter(|(_, service)| service.profiles.is_empty());
+    let settings = always.map(|(name, service)| {
+        let keys =
+            ["image", "command", "entrypoint", "environment"].map(|key| &service.source[key]);
+        let ports: Vec<_> = service
+            .ports
+            .iter()
+            .map(|port| (&port.published, port.target))
+            .collect();
+        (name, keys, ports)
+    });
+    sha256(
+        serde_json::json!(settings.collect::<Vec<_>>())
+            .to_string()
+            .as_bytes(),
+    )
+}
+
 fn short_hash(text: &str) -> [u8; 4] {
     let [a, b, c, d, ..] = sha256(text.as_bytes());
     [a, b, c, d]
@@ -87,7 +111,6 @@ pub struct Difference {
     only_here: Vec<String>,
     only_there: Vec<String>,
     other_image: Vec<String>,
-    has_other_program: bool,
 }
 
 impl Difference {
@@ -97,21 +120,13 @@ impl Difference {
         for own in here {
             match others.remove(&own.name) {
                 None => found.only_here.push(own.name.clone()),
-                Some(other) if other.image != own.image => {
-                    found.other_image.push(own.name.clone());
-                    found.has_other_program |= other.program != own.program;
-                }
+                Some(other) if other.image != own.image => found.other_image.push(own.name.clone()),
                 Some(_) => {}
             }
         }
 
         found.only_there = others.into_keys().cloned().map(plain).collect();
         (found != Self::default()).then_some(found)
-    }
-
-    /// A new version of a project has other tags, or adds or removes services.
-    pub(crate) fn looks_unrelated(&self) -> bool {
-        self.has_other_program || (!self.only_here.is_empty() && !self.only_there.is_empty())
     }
 }
 

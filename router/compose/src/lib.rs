@@ -6,12 +6,12 @@
 //! | `networks.rs`, `services.rs` | what the project needs, and what can't span hosts |
 //! | `keys.rs`, `templates.rs` | keys and templates of the file that have no effect |
 //! | `findings.rs`, `renumber.rs`, `override_file.rs` | the report, with an override file that would work |
-//! | `plan.rs`, `constraints.rs`, `definitions.rs`, `storage.rs` | which services start here, and what the user must know |
+//! | `plan.rs`, `leaving.rs` | what a command changes in the layout, and which services start here |
+//! | `constraints.rs`, `definitions.rs`, `storage.rs`, `volumes.rs`, `mounts.rs` | what the file says about hosts and data |
 //! | `dependencies.rs`, `verdict.rs` | which services on other hosts to wait for, and until when |
 //! | `replicas.rs`, `start_first.rs` | which containers to drain, and whether a new one may run beside the old one |
 //! | `stages.rs`, `steps.rs`, `watch.rs` | the order of an update, and whether a new container works |
 //! | `rollback.rs` | which versions to restore after a failed update |
-//! | `ledger.rs`, `mounts.rs` | which services belong to this host, and which copies its clients use |
 //! | `state.rs`, `rows.rs`, `warning.rs` | a project's services on all hosts |
 
 #![cfg_attr(
@@ -24,11 +24,11 @@
 
 pub mod arguments;
 pub mod constraints;
-mod definitions;
+pub mod definitions;
 pub mod dependencies;
 pub mod findings;
 mod keys;
-pub mod ledger;
+pub mod leaving;
 pub mod model;
 pub mod mounts;
 pub mod networks;
@@ -46,5 +46,6 @@ pub mod steps;
 pub mod storage;
 mod templates;
 pub mod verdict;
+mod volumes;
 pub mod warning;
 pub mod watch;

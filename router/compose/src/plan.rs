@@ -1,7 +1,12 @@
-//! Decides which services a command starts on this host, and which it uses on others. No I/O.
+//! Decides what a command changes in a project's layout, and which services it starts on this host.
+//! No I/O.
+//!
+//! A plan is made although it has [refusals](Refusal). The caller carries it out only if the user
+//! accepts all of them.
 
-mod concerns;
-mod sidecars;
+mod counts;
+mod hosts;
+mod refusals;
 #[cfg(test)]
 mod stories;
 #[cfg(test)]
@@ -10,24 +15,20 @@ pub(crate) mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_model::NodeName;
-use weft_model::compose::{Claim, GlobalServices, ProjectState};
-use weft_model::homes::{Copies, HostCopy};
-use weft_model::objects::{
-    CopyRole, CopyState, CopyTraits, HostPrefix, ServiceCopy, ServiceDefinition, ServiceState,
-};
+use weft_model::compose::{ProjectFacts, ProjectState};
+use weft_model::objects::{Data, Placement, ServiceDefinition, ServiceState};
 
 use crate::arguments::StartKind;
-use crate::constraints::{allowed_hosts, is_global, is_single};
+use crate::constraints::{allowed_hosts, is_global, names_host, replicas};
 use crate::definitions::definitions;
 use crate::model::Model;
-use crate::rows::{local_row, rows_of};
-use crate::storage::{Former, former_homes, global_services, is_on_file_servers};
-use crate::warning::joined;
-use crate::warning::starting;
-pub use concerns::Concern;
-use sidecars::Companions;
+use crate::rows::{all_rows, local_row};
+use crate::storage::storage_ids;
+use crate::warning::{joined, removing, starting};
+use hosts::Hosts;
+pub use refusals::{Refusal, Risk};
 
-/// A command, and the facts about this host's engine that matter for it.
+/// A command, and the facts about the engines that matter for it.
 #[derive(Debug)]
 pub struct Request<'a> {
     pub kind: StartKind,
@@ -36,59 +37,53 @@ pub struct Request<'a> {
     pub is_named: bool,
     /// False for `--no-deps`.
     pub with_dependencies: bool,
-    /// Services for which the command or the file asks for no container.
-    pub scaled_to_zero: BTreeSet<&'a String>,
+    /// The numbers of containers that the command sets.
+    pub scales: BTreeMap<&'a String, usize>,
     /// Services whose containers are about to move from bridges to weft.
     pub on_bridges: BTreeSet<&'a String>,
     /// The services of `on_bridges` that have no running container in a network.
     pub leftovers: BTreeSet<&'a String>,
-    /// Sources of the file's mounts that may have data on this host.
+    /// Sources of the file's mounts that have files on this host.
     pub filled: BTreeSet<String>,
+    /// The number of hosts on which the same command runs next.
+    pub later_hosts: usize,
+    /// `None` until the other hosts are asked. Only a plan that changes the layout needs them.
+    pub facts: Option<ProjectFacts>,
+    pub accepted: BTreeSet<Risk>,
+    /// Random number for new lists of hosts.
+    pub new_id: u32,
 }
 
 /// The reason why a service starts here, or why not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
-    Named,
+    Listed,
     /// The container of `run`.
     OneOff,
-    AtHome,
-    /// This host is its home under its former name.
-    Renamed,
-    /// Its clients have used this copy on a bridge.
-    FromBridge,
-    /// It has containers here, but no data and no home.
-    Present,
-    /// It has no home yet.
+    /// It has no hosts yet.
     First,
-    /// Another copy without data of its own.
-    Replica,
-    /// The command or the file needs a container here, but that is no request for a copy of data.
-    Spare,
-    /// Not here: it has a home on another host.
+    /// This host is listed beside the others.
+    Added,
+    /// This host is listed instead of the others.
+    Moved,
+    /// Not here: the layout has other hosts.
     Elsewhere,
-    /// Not here: another host is its home under its former name.
-    RenamedElsewhere,
     /// Not here: a constraint excludes this host.
     Excluded,
     /// Not here: it shares a namespace or volumes with a service that does not start here.
     Separated,
-    /// Only the user can say which data it is to have.
-    Homeless,
 }
 
 /// One service in a plan.
 #[derive(Debug)]
 pub struct Step {
     pub decision: Decision,
-    copies: Copies,
-    former: Vec<Former>,
-    has_data: bool,
-    is_single: bool,
+    /// The number of its containers here.
+    pub count: usize,
+    hosts: Hosts,
+    data: Data,
     /// The hosts that its constraints permit.
     allowed: Option<BTreeSet<NodeName>>,
-    /// The hosts from which it has moved to this one.
-    left: BTreeSet<NodeName>,
 }
 
 #[derive(Debug)]
@@ -99,18 +94,21 @@ pub struct Plan<'a> {
     pub elsewhere: BTreeSet<&'a String>,
     /// All services of the file.
     pub steps: BTreeMap<&'a String, Step>,
-    pub claims: BTreeMap<String, Claim>,
+    /// This host's new records.
+    pub placements: Vec<Placement>,
     /// The file as other hosts are to see it afterwards.
     pub file: Vec<ServiceDefinition>,
-    pub global: GlobalServices,
-    pub concerns: Vec<Concern>,
+    /// Those that the user has not accepted.
+    pub refusals: Vec<Refusal>,
+    pub notes: Vec<String>,
 }
 
+/// A command that no consent makes possible.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum Impossible {
     #[error(
         "{service} must run on the same host as {companion}, which belongs to {hosts}; start it \
-         there, or name {companion} too, to get a second one here"
+         there, or name {companion} too"
     )]
     Separated {
         service: String,
@@ -118,88 +116,28 @@ pub enum Refusal {
         hosts: String,
     },
     #[error(
-        "the data of {0} is on a host that was removed from the cluster, so nothing was started; \
-         to start {0} with this host's data, or with none: {up}",
+        "{0} has no host, because the one with its data was removed or has left it, so nothing was \
+         started; run on the host whose data it is to have: {up}",
         up = starting(.0)
     )]
-    Lost(String),
-    #[error(
-        "{service} has no home, and the copy on {hosts} is a spare, whose data can be old or \
-         empty, so nothing was started; run on the host whose data it is to have: {}",
-        starting(.service)
-    )]
-    OnlySpare { service: String, hosts: String },
+    WithoutHost(String),
 }
 
 impl Decision {
     pub fn starts_here(self) -> bool {
-        !matches!(
-            self,
-            Self::Elsewhere
-                | Self::RenamedElsewhere
-                | Self::Excluded
-                | Self::Separated
-                | Self::Homeless
-        )
+        !matches!(self, Self::Elsewhere | Self::Excluded | Self::Separated)
+    }
+
+    fn lists_this_host(self) -> bool {
+        self.starts_here() && self != Self::OneOff
+    }
+
+    fn is_change(self) -> bool {
+        matches!(self, Self::First | Self::Added | Self::Moved)
     }
 }
 
 impl Step {
-    fn own_home(&self) -> Option<&HostCopy> {
-        self.copies.homes().find(|one| one.local)
-    }
-
-    fn other_homes(&self) -> impl Iterator<Item = &HostCopy> + Clone {
-        self.copies.homes().filter(|one| !one.local)
-    }
-
-    fn stopped_home(&self) -> Option<&HostCopy> {
-        self.own_home().filter(|own| !own.is_active())
-    }
-
-    /// Returns the homes that a user has started while this host's was stopped.
-    fn later_homes(&self) -> impl Iterator<Item = &HostCopy> {
-        let own = self.stopped_home();
-        self.other_homes().filter(move |one| {
-            one.copy.state != CopyState::Planned
-                && own.is_some_and(|own| one.copy.rank > own.copy.rank)
-        })
-    }
-
-    /// Returns the copies that were last seen running while this host's is stopped, unless a user
-    /// has asked for both.
-    fn substitutes(&self) -> impl Iterator<Item = &HostCopy> {
-        let own = self.stopped_home();
-        self.other_homes().filter(move |one| {
-            one.copy.state.is_active()
-                && self.allows(&one.node)
-                && own.is_some_and(|own| !own.copy.is_primary() || !one.copy.is_primary())
-        })
-    }
-
-    /// Whether this host's copy is stopped, and another one has its place: a later home, or a
-    /// substitute. A job that has ended keeps no place.
-    fn is_superseded(&self, is_job: bool) -> bool {
-        let is_successor =
-            |one: &HostCopy| one.is_active() || (!is_job && one.is_alive && self.allows(&one.node));
-        self.later_homes().any(is_successor) || self.substitutes().any(|one| one.is_alive)
-    }
-
-    /// Returns this host's home under a former name, unless the service has other data by now.
-    fn inherited(&self) -> Option<&Former> {
-        let own = self.former.iter().find(|former| former.home.local)?;
-        let mut with_data = self.other_homes().filter(|one| one.copy.has_data);
-        let is_in_use = with_data.all(|one| one.copy.group == own.home.copy.group);
-        is_in_use.then_some(own)
-    }
-
-    /// Returns the copies of a service without a home that may have its only data. A volume without
-    /// containers on another host is what a move leaves behind.
-    fn spares(&self) -> impl Iterator<Item = &HostCopy> {
-        let all = self.copies.all.iter();
-        all.filter(|one| one.local || (one.copy.has_data && one.copy.state != CopyState::Removed))
-    }
-
     fn allows(&self, host: &NodeName) -> bool {
         self.allowed
             .as_ref()
@@ -208,12 +146,8 @@ impl Step {
 
     /// Returns the other hosts that have the service, or else those that the file permits.
     pub fn other_hosts(&self) -> String {
-        let mut homes: BTreeSet<&NodeName> = self.other_homes().map(|one| &one.node).collect();
-        if self.decision == Decision::RenamedElsewhere {
-            homes.extend(self.former.iter().map(|former| &former.home.node));
-        }
         match &self.allowed {
-            _ if !homes.is_empty() => joined(homes),
+            _ if !self.hosts.others.is_empty() => joined(self.hosts.names()),
             Some(hosts) if hosts.len() == 1 => joined(hosts),
             Some(hosts) if hosts.is_empty() => "no host".to_owned(),
             _ => "another host".to_owned(),
@@ -222,15 +156,12 @@ impl Step {
 
     pub fn reason(&self) -> &'static str {
         match self.decision {
-            Decision::Named | Decision::OneOff => "the command names it",
-            Decision::AtHome => "this host is its home",
-            Decision::FromBridge | Decision::Present => "it has containers here",
-            Decision::First => "it has no home yet",
-            Decision::Replica => "a further copy",
-            Decision::Spare => "a spare copy, which no client uses",
-            Decision::Elsewhere | Decision::Homeless => "its home is there",
-            Decision::Renamed => "its data is here, under another name",
-            Decision::RenamedElsewhere => "its data is there, under another name",
+            Decision::Listed => "the layout has this host",
+            Decision::OneOff => "the command names it",
+            Decision::First => "it has no host yet",
+            Decision::Added => "this host is added",
+            Decision::Moved => "it moves to this host",
+            Decision::Elsewhere => "the layout has it there",
             Decision::Excluded => "its constraints exclude this host",
             Decision::Separated => "it shares a namespace or volumes with a service there",
         }
@@ -249,20 +180,19 @@ impl<'a> Request<'a> {
 
     /// Whether Compose is given the service, but makes no container of it. `run` always makes one.
     pub fn creates_nothing(&self, plan: &Plan<'_>, service: &String) -> bool {
-        self.scaled_to_zero.contains(service) && plan.lasting().contains(&service)
+        plan.lasting().contains(&service) && plan.steps[service].count == 0
     }
 
-    pub fn plan(&self, model: &'a Model, state: &ProjectState) -> Result<Plan<'a>, Refusal> {
-        let planner = Planner::new(self, model, state);
+    pub fn plan(&self, model: &'a Model, state: &ProjectState) -> Result<Plan<'a>, Impossible> {
+        let planner = Planner {
+            request: self,
+            model,
+            state,
+        };
         let mut steps: BTreeMap<&String, Step> = BTreeMap::new();
         // Compose lists a service's companions among its dependencies, so they are decided first.
         for name in model.closure(model.services.keys(), &|_| false) {
-            let mut step = planner.step(name);
-            let companions = model.services[name].companions();
-            let companions = companions.filter_map(|one| steps.get(&one.to_owned()));
-            let companions = Companions(companions.collect());
-            step.decision = companions.decide(&step, self.is_named);
-            step.left = companions.hosts_left_by(&step);
+            let step = planner.step(name, &steps);
             steps.insert(name, step);
         }
 
@@ -280,69 +210,50 @@ impl<'a> Request<'a> {
         elsewhere.retain(|name| !here.contains(name));
 
         let mut plan = Plan {
-            claims: planner.claims(&here, &steps),
             file: planner.file(&here),
-            global: global_services(model),
-            concerns: Vec::new(),
             here,
             elsewhere,
             steps,
+            placements: Vec::new(),
+            refusals: Vec::new(),
+            notes: Vec::new(),
         };
         plan.check(model)?;
-        plan.concerns = concerns::find(&planner, &plan);
+        plan.placements = planner.placements(&plan);
+        plan.refusals = refusals::find(&planner, &plan);
+        plan.refusals
+            .retain(|one| !self.accepted.contains(&one.risk));
+        plan.notes = planner.notes(&plan);
         Ok(plan)
     }
 }
 
-fn absent_companion<'a>(
-    model: &Model,
-    name: &str,
-    steps: &BTreeMap<&'a String, Step>,
-) -> Option<&'a String> {
-    model.services[name].companions().find_map(|companion| {
-        let (name, step) = steps.get_key_value(&companion.to_owned())?;
-        (!step.decision.starts_here()).then_some(*name)
-    })
-}
-
 impl<'a> Plan<'a> {
-    fn check(&self, model: &Model) -> Result<(), Refusal> {
-        for &name in &self.elsewhere {
-            let step = &self.steps[name];
-            match step.decision {
-                Decision::Homeless if step.copies.is_lost() && step.spares().next().is_none() => {
-                    return Err(Refusal::Lost(name.clone()));
-                }
-                Decision::Homeless => {
-                    return Err(Refusal::OnlySpare {
-                        service: name.clone(),
-                        hosts: joined(step.spares().map(|one| &one.node)),
-                    });
-                }
-                _ => {}
-            }
+    fn check(&self, model: &Model) -> Result<(), Impossible> {
+        if let Some(&name) = self
+            .elsewhere
+            .iter()
+            .find(|name| self.steps[**name].hosts.has_none_left())
+        {
+            return Err(Impossible::WithoutHost(name.clone()));
         }
 
         for &name in &self.here {
-            if let Some(companion) = absent_companion(model, name, &self.steps)
-                && self.elsewhere.contains(companion)
-            {
-                return Err(Refusal::Separated {
+            let mut companions = model.services[name].companions();
+            let absent = companions.find_map(|one| {
+                let (companion, step) = self.steps.get_key_value(&one.to_owned())?;
+                (self.elsewhere.contains(companion) && !step.decision.starts_here())
+                    .then_some((companion, step))
+            });
+            if let Some((&companion, step)) = absent {
+                return Err(Impossible::Separated {
                     service: name.clone(),
                     companion: companion.clone(),
-                    hosts: self.steps[companion].other_hosts(),
+                    hosts: step.other_hosts(),
                 });
             }
         }
         Ok(())
-    }
-
-    /// Returns the former names of this host's renamed services, by their new names.
-    pub fn renamed(&self) -> BTreeMap<String, String> {
-        let steps = self.steps.iter();
-        let renamed =
-            steps.filter_map(|(&name, step)| Some((name.clone(), step.inherited()?.name.clone())));
-        renamed.collect()
     }
 
     /// Returns the services that get containers here, without the one of `run`.
@@ -368,229 +279,228 @@ struct Planner<'a> {
     request: &'a Request<'a>,
     model: &'a Model,
     state: &'a ProjectState,
-    /// This host has no service of the project yet.
-    is_new_host: bool,
-    /// The services that another one of the command depends on.
-    dependencies: BTreeSet<&'a String>,
 }
 
 impl<'a> Planner<'a> {
-    fn new(request: &'a Request<'a>, model: &'a Model, state: &'a ProjectState) -> Self {
-        let copies = state.homes.copies.values();
-        let mut homes = copies.flat_map(Copies::homes);
-        let has_home = homes.any(|one| one.local && one.copy.state != CopyState::Planned);
-        let has_containers = state.services.iter().any(|row| {
-            row.local && !matches!(row.state, ServiceState::Planned | ServiceState::Removed)
-        });
-
-        let needed = request
-            .candidates(model)
-            .into_iter()
-            .flat_map(|name| model.dependencies(name));
-        Self {
-            request,
-            model,
-            state,
-            is_new_host: !has_home && !has_containers,
-            dependencies: needed.map(|(name, _)| name).collect(),
-        }
-    }
-
-    /// Returns a service's copies, with those that only rows show: of a command that has just
-    /// begun, and of a host whose homes have not arrived.
-    fn copies(&self, name: &str) -> Copies {
-        let known = self.state.homes.copies.get(name);
-        let mut copies = known.cloned().unwrap_or_default();
-
-        for row in rows_of(self.state, name) {
-            let counts = match row.state {
-                ServiceState::Planned => !row.local,
-                ServiceState::Removed => false,
-                _ => true,
-            };
-            if counts
-                && copies
-                    .all
-                    .iter()
-                    .all(|one| one.node != row.node || one.local != row.local)
-            {
-                copies.all.push(HostCopy {
-                    host: HostPrefix([0; 8]),
-                    node: row.node.clone(),
-                    local: row.local,
-                    is_alive: row.state != ServiceState::Unknown,
-                    copy: ServiceCopy::inherited(row.state, row.has_volume),
-                    traits: CopyTraits::default(),
-                });
-            }
-        }
-        copies
-    }
-
-    fn is_allowed_here(&self, step: &Step) -> bool {
-        step.allows(&self.state.homes.node)
-    }
-
-    /// Whether the service moves from a bridge on which it had clients. A spare has none, also in a
-    /// bridge that plain Compose has created for a new network of the file.
-    fn brings_clients(&self, name: &String, step: &Step) -> bool {
-        let own = step.copies.own().map(|own| own.copy);
-        let is_spare = own.is_some_and(|own| own.role == CopyRole::Spare && own.has_data);
-        let is_home = step.own_home().is_some_and(|own| own.copy.exists());
-        // Stopped containers have no clients, so they count only if nothing speaks against them.
-        let is_unwanted = if step.has_data {
-            step.other_homes().next().is_some() || step.copies.is_lost()
-        } else {
-            !self.is_allowed_here(step)
-        };
-        let is_unused = is_spare || (is_unwanted && self.request.leftovers.contains(name));
-        self.request.on_bridges.contains(name) && !is_home && !is_unused
-    }
-
-    fn step(&self, name: &String) -> Step {
-        let service = &self.model.services[name];
-        let copies = self.copies(name);
-        let is_stored = copies.has_data() || copies.own().is_some_and(|own| own.copy.has_data);
-        let homes = &self.state.homes;
+    fn step(&self, name: &String, earlier: &BTreeMap<&String, Step>) -> Step {
+        let hosts = Hosts::of(self.model, name, self.state);
+        let members = self.state.layout.members.keys().cloned().collect();
         let mut step = Step {
-            decision: Decision::Named,
-            has_data: (is_stored && !service.is_replicated()) || self.model.has_data(name),
-            is_single: is_single(service),
-            left: BTreeSet::new(),
-            allowed: allowed_hosts(self.model, name, &homes.members),
-            former: former_homes(self.model, name, homes),
-            copies,
+            decision: Decision::Elsewhere,
+            count: 0,
+            data: self.data(name, &hosts),
+            allowed: allowed_hosts(self.model, name, &members),
+            hosts,
         };
+        step.count = counts::here(self, name, &step);
 
-        let is_replica = step.copies.own().is_some_and(|own| {
-            // The daemon counts such a copy as asked for once it knows the file.
-            let is_adopted = is_global(service) && !is_stored;
-            own.copy.role == CopyRole::Replica
-                && !is_adopted
-                && !step.copies.is_last_in_use(&own.copy)
-        });
-        let unnamed = match step.own_home() {
-            _ if self.brings_clients(name, &step) => Decision::FromBridge,
-            // The file has got a volume since this copy was added.
-            _ if is_replica && step.has_data && step.copies.primaries().next().is_some() => {
-                Decision::Spare
-            }
-            // A constraint moves a service of which nothing is left here.
-            Some(own) if own.copy.is_vacant() && !self.is_allowed_here(&step) => Decision::Excluded,
-            Some(_)
-                if step.is_single
-                    && !step.has_data
-                    && step.is_superseded(self.model.is_job(name)) =>
-            {
-                Decision::Elsewhere
-            }
-            Some(_) => Decision::AtHome,
-            None if step.inherited().is_some() => Decision::Renamed,
-            None => self.without_home(name, &step),
-        };
-        step.decision = match self.request.kind {
-            _ if !self.request.names(name) => unnamed,
-            StartKind::Up | StartKind::Create => Decision::Named,
-            StartKind::Run => Decision::OneOff,
-            StartKind::Scale | StartKind::Watch => match unnamed {
-                _ if unnamed.starts_here() => unnamed,
-                Decision::Excluded if step.other_homes().next().is_none() => Decision::First,
-                _ if step.has_data => Decision::Spare,
-                _ => Decision::Replica,
-            },
-        };
+        let companions = self.model.services[name].companions();
+        let companions: Vec<&Step> = companions
+            .filter_map(|one| earlier.get(&one.to_owned()))
+            .collect();
+        step.decision = self.decide(name, &step, &companions);
+        // A service without containers needs no host.
+        if step.decision.is_change() && step.count == 0 && !self.request.names(name) {
+            step.decision = Decision::Elsewhere;
+        }
         step
     }
 
-    fn without_home(&self, name: &String, step: &Step) -> Decision {
+    fn data(&self, name: &str, hosts: &Hosts) -> Data {
         let service = &self.model.services[name];
-        // A constraint moves a service without data. It can't move data.
-        let mut homes = step
-            .other_homes()
-            .filter(|one| step.has_data || step.allows(&one.node));
-        let has_home = homes.clone().next().is_some();
+        // Only containers show the volumes of an image.
+        let mut rows = self.state.services.iter().filter(|row| row.service == name);
+        let is_stored = rows.any(|row| row.has_volume || row.state == ServiceState::Removed);
+        let is_kept_elsewhere = hosts.layout.has_data() && !hosts.is_here;
 
-        if step.has_data && step.copies.is_lost() {
-            return Decision::Homeless;
-        }
-        let is_present = local_row(self.state, name).is_some_and(|row| {
-            let is_wanted = row.state.is_running() || self.is_allowed_here(step);
-            let keeps_clients = !step.has_data || (is_global(service) && !row.spare);
-            row.state != ServiceState::Planned && is_wanted && keeps_clients
-        });
-        if is_present {
-            return Decision::Present;
-        }
-        if !has_home && !step.former.is_empty() {
-            return Decision::RenamedElsewhere;
-        }
-        if !self.is_allowed_here(step) {
-            return Decision::Excluded;
-        }
-        if !has_home {
-            let has_spare = step.has_data && step.spares().next().is_some();
-            return if has_spare {
-                Decision::Homeless
-            } else {
-                Decision::First
-            };
-        }
-        if service.is_replicated() && step.copies.own().is_some() {
-            return Decision::Replica;
-        }
-        if is_global(service) {
-            let shares_data = local_row(self.state, name).is_none_or(|row| !row.spare)
-                && is_on_file_servers(self.model, name, step.other_homes());
-            return if step.has_data && !shares_data {
-                Decision::Spare
-            } else {
-                Decision::Replica
-            };
-        }
-
-        // A new host joins in with the services at the front. Like a command with names, it also
-        // starts a dependency of which nothing is left elsewhere.
-        let is_adding = (self.is_new_host || self.request.is_named) && !step.is_single;
-        let exists = homes.any(|one| one.copy.state != CopyState::Removed)
-            || rows_of(self.state, name).any(|row| !row.local);
-        let is_usable = exists && self.dependencies.contains(name);
-        if is_adding && !is_usable && !step.has_data && step.allowed.is_none() {
-            Decision::Replica
+        if service.is_replicated() || is_global(service) {
+            Data::Replicated
+        } else if self.model.has_data(name) || is_stored || is_kept_elsewhere {
+            Data::Own
         } else {
-            Decision::Elsewhere
+            Data::None
         }
     }
 
-    fn claims(&self, here: &[&String], steps: &BTreeMap<&String, Step>) -> BTreeMap<String, Claim> {
-        let mut claims = BTreeMap::new();
-        for &name in here.iter().chain(&self.request.on_bridges) {
-            let step = &steps[name];
-            let is_planned = step
-                .own_home()
-                .is_some_and(|own| own.copy.state == CopyState::Planned);
-            let role = match step.decision {
-                Decision::Named => CopyRole::Requested,
-                _ if self.brings_clients(name, step) => CopyRole::First,
-                Decision::First => CopyRole::First,
-                // The earlier command may fail, which ends its claim.
-                Decision::AtHome if is_planned => CopyRole::First,
-                Decision::Replica => CopyRole::Replica,
-                _ => continue,
-            };
-            let claim = Claim {
-                role,
-                has_data: step.has_data,
-                known: step.other_homes().map(|one| one.node.clone()).collect(),
-            };
-            claims.insert(name.clone(), claim);
+    fn decide(&self, name: &String, step: &Step, companions: &[&Step]) -> Decision {
+        let Request {
+            kind,
+            scales,
+            on_bridges,
+            leftovers,
+            ..
+        } = self.request;
+        let hosts = &step.hosts;
+        let is_named = self.request.names(name);
+        let is_asked_for = is_named
+            || scales.get(name).is_some_and(|count| *count > 0)
+            || (on_bridges.contains(name) && !leftovers.contains(name) && !hosts.is_spare_here);
+
+        if is_named && *kind == StartKind::Run {
+            return Decision::OneOff;
         }
-        claims
+        if !is_asked_for && companions.iter().any(|one| !one.decision.lists_this_host()) {
+            return Decision::Separated;
+        }
+        if hosts.is_here {
+            let is_choice =
+                is_named && hosts.can_choose(self.request.accepted.contains(&Risk::Failover));
+            return if is_choice {
+                Decision::Moved
+            } else {
+                Decision::Listed
+            };
+        }
+
+        let is_allowed = step.allows(&self.state.layout.node);
+        let follows = !companions.is_empty() && is_allowed;
+        if hosts.others.is_empty() && !hosts.has_none_left() {
+            // A command on another host names it, and is about to state that.
+            let mut rows = all_rows(self.state, name);
+            if !is_asked_for && rows.any(|row| !row.local && row.state == ServiceState::Planned) {
+                return Decision::Elsewhere;
+            }
+            return if is_asked_for || is_allowed {
+                Decision::First
+            } else {
+                Decision::Excluded
+            };
+        }
+        if follows && companions.iter().any(|one| one.decision == Decision::Moved) {
+            return Decision::Moved;
+        }
+
+        let is_data = step.data == Data::Own;
+        if is_asked_for || (follows && !is_data) {
+            let is_single =
+                is_data || (is_asked_for && replicas(&self.model.services[name]) == Some(1));
+            let is_move = is_single && !hosts.others.iter().any(|other| other.is_active());
+            return if is_move {
+                Decision::Moved
+            } else {
+                Decision::Added
+            };
+        }
+        if !is_data && is_allowed && self.is_missing_here(name, step) {
+            return Decision::Added;
+        }
+        Decision::Elsewhere
+    }
+
+    /// Whether the file asks for a further host of a service without data.
+    fn is_missing_here(&self, name: &String, step: &Step) -> bool {
+        let service = &self.model.services[name];
+        let members = self.state.layout.members.keys().cloned().collect();
+        is_global(service)
+            || names_host(service, &members)
+            || !step.hosts.names().any(|host| step.allows(host))
+            || counts::are_missing(service, &step.hosts)
+    }
+
+    /// Returns the services whose records the command writes.
+    fn stated<'p>(&self, plan: &'p Plan<'a>) -> impl Iterator<Item = (&'a String, &'p Step)> {
+        let all: BTreeSet<&String> = plan
+            .here
+            .iter()
+            .chain(&self.request.on_bridges)
+            .copied()
+            .collect();
+        let steps = all.into_iter().map(|name| (name, &plan.steps[name]));
+        steps.filter(|(_, step)| step.decision.lists_this_host())
+    }
+
+    fn placements(&self, plan: &Plan<'a>) -> Vec<Placement> {
+        let mut placements = Vec::new();
+        for (name, step) in self.stated(plan) {
+            let Hosts { layout, others, .. } = &step.hosts;
+            let new_id = self.request.new_id;
+            let stated = match step.decision {
+                Decision::Moved if step.hosts.is_here => layout.choosing(new_id),
+                Decision::Moved => layout.joining(BTreeSet::new(), step.data, new_id),
+                _ => layout.joining(
+                    others.iter().map(|other| other.host).collect(),
+                    step.data,
+                    new_id,
+                ),
+            };
+            let stated = Placement {
+                project: self.model.name.clone(),
+                service: name.clone(),
+                count: counts::stated(self, name, step),
+                storage: storage_ids(self.model, name)
+                    .into_iter()
+                    .take(Placement::MAX_STORAGE)
+                    .collect(),
+                ..stated
+            };
+
+            // A mere update must not end the way back to the previous release.
+            let known = &self.state.layout;
+            let is_news = !layout.exists() || step.count != self.model.services[name].count();
+            let may_refine = known.is_converted || (known.may_convert && is_news);
+            if step.decision.is_change() || (may_refine && layout.own() != Some(&stated)) {
+                placements.push(stated);
+            }
+        }
+        placements
+    }
+
+    fn notes(&self, plan: &Plan<'a>) -> Vec<String> {
+        let node = &self.state.layout.node;
+        let mut notes = Vec::new();
+        for &name in plan.here.iter().chain(&plan.elsewhere) {
+            let step = &plan.steps[name];
+            let hosts = step.other_hosts();
+            let is_unnamed = !self.request.names(name);
+            notes.extend(match step.decision {
+                _ if step.allowed.as_ref().is_some_and(BTreeSet::is_empty) && is_unnamed => {
+                    Some(format!("no host meets all constraints of {name}"))
+                }
+                Decision::Moved if !step.hosts.others.is_empty() && !step.hosts.is_here => {
+                    Some(format!("{name} moves from {hosts} to this host; the old copy gets no more clients"))
+                }
+                Decision::Listed if is_unnamed && !step.allows(node) && step.data != Data::Own => Some(format!(
+                    "the constraints of {name} exclude this host; to remove it here: {}",
+                    removing(name)
+                )),
+                Decision::Listed if is_unnamed && !step.allows(node) => Some(format!(
+                    "{name} stays with its data on this host, against its constraints; to move it, stop it, copy the data, and run on the new host: {}",
+                    starting(name)
+                )),
+                Decision::Elsewhere if step.data == Data::Own && step.hosts.others.iter().all(|other| !other.is_alive) => {
+                    Some(format!("the data of {name} is on {hosts}, which does not answer; clients get it again when that host is back"))
+                }
+                Decision::Elsewhere | Decision::Separated if local_row(self.state, name).is_some_and(|row| row.spare && row.state.is_running()) => Some(format!(
+                    "{name} runs here too, but gets neither clients nor updates; to remove it: {}",
+                    removing(name)
+                )),
+                Decision::Elsewhere if step.data == Data::Own && self.has_unused_data(name, plan) => Some(format!(
+                    "this host has data of {name} that is not used; clients get the copy on {hosts}"
+                )),
+                _ => None,
+            });
+        }
+        notes
+    }
+
+    /// Whether a service has left containers or files on a host that is new to the project.
+    fn has_unused_data(&self, name: &String, plan: &Plan<'a>) -> bool {
+        let in_use = plan
+            .here
+            .iter()
+            .flat_map(|other| self.model.data_mounts(other));
+        let mut sources = self.model.data_mounts(name).map(|mount| &mount.source);
+        let is_unused = |source: &String| {
+            self.request.filled.contains(source)
+                && in_use.clone().all(|used| used.source != *source)
+        };
+        self.request.on_bridges.contains(name) || (!self.state.is_held && sources.any(is_unused))
     }
 
     /// Containers that the command does not update keep their images.
     fn file(&self, here: &[&String]) -> Vec<ServiceDefinition> {
-        let homes = &self.state.homes;
-        let before = homes.files.get(&homes.node);
+        let layout = &self.state.layout;
+        let before = layout.files.get(&layout.node);
         let mut file = definitions(self.model);
         for service in &mut file {
             let is_updated = here.contains(&&service.name) && self.request.kind != StartKind::Run;

@@ -2,25 +2,104 @@
 
 use std::collections::BTreeMap;
 
-use weft_model::compose::{ContainerRow, HomesState, ProjectState, ServiceOnHost};
-use weft_model::homes::ProjectCopies;
+use weft_model::compose::{ContainerRow, ProjectLayout, ProjectState, ServiceOnHost};
+use weft_model::objects::{CopyState, ProjectHomes};
 use weft_model::objects::{
-    Endpoint, Liveness, SERVICE_TAG_LABEL, ServiceState, query_name, service_tag,
+    Endpoint, Level, Liveness, Placement, ProjectPart, SERVICE_TAG_LABEL, ServiceState, query_name,
+    service_tag,
 };
+use weft_model::placement::{Layout, Layouts};
 use weft_model::text::plain;
 use weft_model::view::{View, node_name};
 use weft_model::{Label, NodeId};
 
+/// The level from which hosts have placements instead of homes.
+const PLACEMENTS: Level = Level(8);
+
+/// Returns the records with which this host follows all layouts, or `None` while it must keep its
+/// homes. `parts` are its own.
+pub fn following(view: &View, parts: &[ProjectPart]) -> Option<Vec<Placement>> {
+    if view.level < PLACEMENTS {
+        return None;
+    }
+
+    let mut all = Vec::new();
+    for (project, services) in view.layouts(|_| true) {
+        for (service, layout) in services {
+            let mut own = parts
+                .iter()
+                .filter(|part| part.project == project)
+                .flat_map(|part| &part.services);
+            let own = own.find(|one| one.name == service && one.state != ServiceState::Planned);
+            let stores_data =
+                own.is_some_and(|one| one.has_volume || one.state == ServiceState::Removed);
+            all.extend(
+                layout
+                    .following(own.is_some(), stores_data)
+                    .map(|placement| Placement {
+                        project: project.clone(),
+                        service,
+                        ..placement
+                    }),
+            );
+        }
+    }
+    Some(all)
+}
+
+/// Returns this host's homes with the present states of their containers. A host with 0.7.0 tells a
+/// move from a second copy by them. A replaced copy stays stopped, because it would count again.
+pub fn present_homes(view: &View, parts: &[ProjectPart]) -> Vec<ProjectHomes> {
+    let own = view.homes.iter().filter(|(node, _)| *node == view.me);
+    let mut homes: Vec<ProjectHomes> = own.map(|(_, part)| part.clone()).collect();
+    for ProjectHomes {
+        project, entries, ..
+    } in &mut homes
+    {
+        let layouts = view.layouts_of(project);
+        let services = parts
+            .iter()
+            .filter(|part| part.project == *project)
+            .flat_map(|part| &part.services);
+        for entry in entries {
+            let mut replaced = layouts
+                .get(&entry.service)
+                .into_iter()
+                .flat_map(Layout::replaced);
+            let Some(copy) = entry
+                .copy
+                .as_mut()
+                .filter(|_| !replaced.any(|site| site.local))
+            else {
+                continue;
+            };
+            copy.state = match services
+                .clone()
+                .find(|one| one.name == entry.service)
+                .map(|one| one.state)
+            {
+                Some(state) if state.is_running() => CopyState::Running,
+                Some(ServiceState::Exited(_)) => CopyState::Stopped,
+                Some(ServiceState::Removed) | None => CopyState::Removed,
+                Some(_) => copy.state,
+            };
+        }
+    }
+    homes
+}
+
 pub fn project_state(view: &View, project: &str, is_held: bool) -> ProjectState {
     let files = view.files_of(project).into_iter();
-    let homes = HomesState {
+    let layout = ProjectLayout {
         node: node_name(view, &view.me),
         members: view
             .members
             .iter()
-            .map(|member| member.name.clone())
+            .map(|member| (member.name.clone(), (&member.id).into()))
             .collect(),
-        copies: view.copies_of(project),
+        services: view.layouts_of(project),
+        is_converted: view.level >= PLACEMENTS,
+        may_convert: view.behind.is_empty(),
         files: files
             .map(|(node, file)| (node_name(view, &node), file))
             .collect(),
@@ -28,17 +107,14 @@ pub fn project_state(view: &View, project: &str, is_held: bool) -> ProjectState 
     ProjectState {
         is_held,
         has_other_hosts: view.members.len() > 1,
-        services: services(view, project, &homes.copies),
-        homes,
+        services: services(view, project, &layout.services),
+        layout,
     }
 }
 
-fn services(view: &View, project: &str, copies: &ProjectCopies) -> Vec<ServiceOnHost> {
+fn services(view: &View, project: &str, layouts: &Layouts) -> Vec<ServiceOnHost> {
     let endpoints = view.endpoints.iter();
     let endpoints: Vec<&Endpoint> = endpoints.filter(|e| e.project() == Some(project)).collect();
-
-    let spares = copies.iter().map(|(name, all)| (name, all.spares()));
-    let spares: BTreeMap<_, _> = spares.collect();
 
     let mut rows = Vec::new();
     for (node, part) in view.parts_of(project) {
@@ -57,9 +133,9 @@ fn services(view: &View, project: &str, copies: &ProjectCopies) -> Vec<ServiceOn
                 },
                 has_volume: service.has_volume,
                 spare: service.state != ServiceState::Planned
-                    && spares
+                    && layouts
                         .get(&service.name)
-                        .is_some_and(|spares| spares.contains(node.into())),
+                        .is_some_and(|layout| layout.is_spare(node.into())),
                 containers: containers(&endpoints, node, project, &service.name),
             });
         }

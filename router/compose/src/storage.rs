@@ -4,19 +4,10 @@ use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use weft_model::compose::{GlobalServices, HomesState};
-use weft_model::homes::HostCopy;
 use weft_model::objects::StorageId;
+use weft_model::placement::Layouts;
 
-use crate::constraints::is_global;
 use crate::model::{Model, Mount};
-
-/// The home of a service under its former name.
-#[derive(Debug)]
-pub(crate) struct Former {
-    pub name: String,
-    pub home: HostCopy,
-}
 
 /// Returns the sources of the mounts that may have data on this host. `volumes` are the engine's.
 pub fn filled_sources(model: &Model, volumes: &BTreeSet<String>) -> BTreeSet<String> {
@@ -30,7 +21,7 @@ pub fn filled_sources(model: &Model, volumes: &BTreeSet<String>) -> BTreeSet<Str
     filled.map(|mount| mount.source.clone()).collect()
 }
 
-fn has_files(directory: &Path) -> bool {
+pub fn has_files(directory: &Path) -> bool {
     match directory.read_dir() {
         Ok(mut entries) => entries.next().is_some(),
         // Databases close their directories to other users.
@@ -38,8 +29,23 @@ fn has_files(directory: &Path) -> bool {
     }
 }
 
+/// Returns the ids of a service's data for its record.
+pub fn storage_ids(model: &Model, name: &str) -> BTreeSet<StorageId> {
+    // A project can be in another directory on each host.
+    let project = std::env::current_dir().unwrap_or_default();
+    let ids = model
+        .data_mounts(name)
+        .filter_map(|mount| match mount.directory() {
+            Some(path) => Some(StorageId::of_directory(
+                path.strip_prefix(&project).unwrap_or(path).to_str()?,
+            )),
+            None => model.volume_name(mount).map(StorageId::of_volume),
+        });
+    ids.collect()
+}
+
 /// Returns the ids that a mount can have in a record.
-fn ids(model: &Model, mount: &Mount) -> Vec<StorageId> {
+fn possible_ids(model: &Model, mount: &Mount) -> Vec<StorageId> {
     let Some(path) = mount.directory() else {
         return model
             .volume_name(mount)
@@ -57,54 +63,25 @@ fn ids(model: &Model, mount: &Mount) -> Vec<StorageId> {
     paths.map(StorageId::of_directory).collect()
 }
 
-/// Returns the homes that a service has under other names. It is renamed if it has taken another
-/// one's place since a host's last command, and mounts only data of that one.
-pub(crate) fn former_homes(model: &Model, name: &str, homes: &HomesState) -> Vec<Former> {
-    let mounts = model.data_mounts(name).map(|mount| ids(model, mount));
+/// Returns the name of a service that the file no longer has, and that had all data of this one.
+pub(crate) fn former_name<'a>(model: &Model, name: &str, layouts: &'a Layouts) -> Option<&'a str> {
+    let mounts = model
+        .data_mounts(name)
+        .map(|mount| possible_ids(model, mount));
     let mounts: Vec<Vec<StorageId>> = mounts.filter(|ids| !ids.is_empty()).collect();
-    let is_renamed = |former: &str, home: &HostCopy| {
-        let file = homes.files.get(&home.node).into_iter().flatten();
-        let had = |service: &str| file.clone().any(|one| one.name == service);
-        let is_there = |ids: &Vec<StorageId>| ids.iter().any(|id| home.traits.storage.contains(id));
-        had(former) && !had(name) && !mounts.is_empty() && mounts.iter().all(is_there)
-    };
 
-    let all = homes.copies.iter();
-    let dropped = all.filter(|(name, _)| !model.services.contains_key(*name));
-    let found = dropped.flat_map(|(name, copies)| {
-        let with_data = copies.primaries().filter(|home| is_renamed(name, home));
-        with_data.map(|home| Former {
-            name: name.clone(),
-            home: home.clone(),
-        })
-    });
-    found.collect()
-}
-
-/// Whether a service has data only on file servers. Its `homes` know the volumes of its image.
-pub(crate) fn is_on_file_servers<'a>(
-    model: &Model,
-    name: &str,
-    mut homes: impl Iterator<Item = &'a HostCopy>,
-) -> bool {
-    let mut mounts = model.data_mounts(name);
-    let in_file: BTreeSet<StorageId> = mounts.clone().flat_map(|mount| ids(model, mount)).collect();
-    !in_file.is_empty()
-        && mounts.all(|mount| model.is_on_file_server(mount))
-        && homes.all(|one| one.traits.storage.is_subset(&in_file))
-}
-
-pub(crate) fn global_services(model: &Model) -> GlobalServices {
-    let global = model
-        .services
+    let mut dropped = layouts
         .iter()
-        .filter(|(_, service)| is_global(service));
-    let entries = global.map(|(name, _)| {
-        let on_servers = model
-            .data_mounts(name)
-            .filter(|mount| model.is_on_file_server(mount));
-        let volumes = on_servers.filter_map(|mount| model.volume_name(mount));
-        (name.clone(), volumes.map(str::to_owned).collect())
+        .filter(|(former, _)| !model.services.contains_key(*former));
+    let found = dropped.find(|(_, layout)| {
+        let listed = layout.listed();
+        let mut records = listed.iter().filter_map(|site| site.placement.as_ref());
+        !mounts.is_empty()
+            && records.any(|one| {
+                mounts
+                    .iter()
+                    .all(|ids| ids.iter().any(|id| one.storage.contains(id)))
+            })
     });
-    entries.collect()
+    found.map(|(former, _)| former.as_str())
 }

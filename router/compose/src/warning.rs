@@ -6,18 +6,18 @@ use std::fmt::{self, Display};
 
 use serde::Serialize;
 use weft_model::control::SubjectKind;
-use weft_model::homes::SplitVolume;
 use weft_model::shell::{ShellCommand, shown};
 use weft_model::warning::{Class, Classified};
 use weft_model::{NodeName, command};
 
+use crate::volumes::SplitVolume;
 pub use of_view::of_view;
 
 /// The code of a warning is the variant's name in kebab case and never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "code", rename_all = "kebab-case")]
 pub enum ProjectWarning {
-    /// A service with data has several copies, or only a spare one.
+    /// A service has a spare copy, or several copies with data.
     SecondCopy {
         project: String,
         service: String,
@@ -65,28 +65,6 @@ pub fn paused_text(service: &str, hosts: &str) -> String {
     format!(
         "{service} on {hosts} gets clients again whenever it starts, without the data that they \
          write to the other copy. To retire it, run on {hosts}: {remove}"
-    )
-}
-
-/// Describes a stopped copy that starts beside the one that has taken its place.
-pub fn doubled_text(service: &str, hosts: &str) -> String {
-    let remove = removing(service);
-    format!("{service} starts here again, and also runs on {hosts}; to remove it here: {remove}")
-}
-
-/// Describes the problem and its remedies.
-pub fn split_text(split: &SplitVolume) -> String {
-    let SplitVolume {
-        volume,
-        service,
-        node,
-        other,
-        other_node,
-    } = split;
-    let [volume, service, other] = [volume, service, other].map(|name| shown(name));
-    format!(
-        "{service} on {node} and {other} on {other_node} share volume {volume}, but each host has \
-         its own; run both on one host"
     )
 }
 
@@ -138,17 +116,15 @@ impl Display for ProjectWarning {
                 } else if homes.is_empty() {
                     write!(
                         f,
-                        "no home, only a spare copy on {}, which no client uses. To use its data, \
+                        "no host, only a spare copy on {}, which no client uses. To use its data, \
                          run there: {up}",
                         joined(spare)
                     )
                 } else {
                     write!(
                         f,
-                        "a spare copy on {}, which no client uses; its home is {homes}. To give the \
-                         spare clients, run there: {up}; stop the home first, \
-                         unless both are to serve. If all copies are to serve, set the label \
-                         weft.replicated=true. To remove the spare: {remove}",
+                        "a spare copy on {}, which no client uses; the layout has {homes}. To give the \
+                         spare clients, run there: {up}. To remove it: {remove}",
                         joined(spare)
                     )
                 }
@@ -174,7 +150,7 @@ impl Display for ProjectWarning {
                 up = starting(service)
             ),
             Self::VolumeSplit { project, split } => {
-                write!(f, "in project {}, {}", shown(project), split_text(split))
+                write!(f, "in project {}, {split}", shown(project))
             }
         }
     }

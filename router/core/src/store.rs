@@ -69,7 +69,7 @@ pub enum Table {
     InterruptedContainers = 13,
     /// Where the published ports of each of Docker's containers open.
     PortScopes = 14,
-    /// This host's copies of the services of each Compose project, and those that its clients use.
+    /// The source of the records of homes up to 0.7.0. These records have all that is still needed.
     Homes = 15,
     /// One row with the ports that bypass the host's firewall.
     PortExceptions = 16,

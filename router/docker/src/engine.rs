@@ -15,6 +15,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::UnixStream;
+use weft_compose::storage::has_files;
 use weft_host::engine::presence;
 use weft_host::system::http::{self, Response};
 
@@ -144,13 +145,22 @@ impl Engine {
     }
 
     /// Returns the names of all volumes. Fails if a volume driver does not answer.
-    pub(super) async fn volumes(&self) -> Result<BTreeSet<String>> {
+    pub(super) async fn filled_volumes(&self) -> Result<BTreeSet<String>> {
         let listed: Value = self.get("/volumes").await?;
         if let Some(warning) = listed["Warnings"][0].as_str() {
             bail!("Docker can't list all volumes: {warning}");
         }
         let all = listed["Volumes"].as_array().into_iter().flatten();
+        // A plugin's volume, or one on a file server, has files that the host sees only while it is mounted.
+        let is_local =
+            |volume: &Value| volume["Driver"] == "local" && volume["Options"]["type"].is_null();
+        let is_filled = |volume: &Value| {
+            volume["Mountpoint"]
+                .as_str()
+                .is_some_and(|path| has_files(path.as_ref()))
+        };
         Ok(all
+            .filter(|volume| !is_local(volume) || is_filled(volume))
             .filter_map(|volume| Some(volume["Name"].as_str()?.to_owned()))
             .collect())
     }

@@ -3,7 +3,7 @@
 //! | file | content |
 //! |---|---|
 //! | `announce.rs`, `parts.rs` | tells the other hosts which services this host has |
-//! | `claims.rs` | agrees on new homes with the other hosts |
+//! | `layout.rs`, `turns.rs`, `facts.rs` | stores the layout that a command states, in turn, and asks other hosts about a project |
 //! | `hold.rs` | keeps a project's networks on weft, or takes them back to bridges |
 //! | `release.rs` | decides which networks go back to bridges |
 //! | `blocks.rs` | addresses for a project's networks and containers |
@@ -12,13 +12,15 @@
 
 mod announce;
 mod blocks;
-mod claims;
+mod facts;
 mod hold;
+mod layout;
 mod moving;
 mod order;
 mod parts;
 mod release;
 mod snapshot;
+mod turns;
 
 use weft_compose::state::project_state;
 use weft_host::error::ApiError;
@@ -29,12 +31,15 @@ use super::Driver;
 impl Driver {
     /// Returns the projects whose networks this host keeps on weft.
     pub fn held_projects(&self) -> Vec<String> {
-        self.state.projects().held().keys().cloned().collect()
+        self.state
+            .read(|state| state.projects.held().keys().cloned().collect())
     }
 
     pub fn project_state(&self, project: &str) -> Result<ProjectState, ApiError> {
         let view = self.core.current_view()?;
-        let is_held = self.state.projects().held().contains_key(project);
+        let is_held = self
+            .state
+            .read(|state| state.projects.held().contains_key(project));
         Ok(project_state(&view, project, is_held))
     }
 }

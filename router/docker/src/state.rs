@@ -1,7 +1,6 @@
 //! State of the network driver. [`State`] has the data, and decides without I/O. [`DockerState`]
 //! owns it, and lends it to one closure at a time, so no caller can hold it while it waits.
 
-mod homes;
 mod networks;
 mod projects;
 mod replicas;
@@ -9,7 +8,7 @@ mod replicas;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use parking_lot::Mutex;
 use weft_core::store::{Batch, Stored};
 use weft_host::containers::Containers;
 use weft_host::engine::summary::Summary;
@@ -21,7 +20,6 @@ use super::Driver;
 use super::candidate::Candidate;
 use super::engine::{Engine, Info};
 use super::scopes::{Scope, Scopes};
-use homes::Homes;
 pub(super) use networks::{EngineNetwork, NetworkRole, Networks, Role};
 use projects::Projects;
 pub(super) use projects::is_in_cluster;
@@ -52,7 +50,6 @@ pub(super) struct State {
 #[derive(Debug, Default)]
 pub struct DockerState {
     state: Mutex<State>,
-    homes: Mutex<Homes>,
     /// The engine that has the cluster's networks, while it runs. Locked while these are created
     /// and removed.
     pub(super) engine: tokio::sync::Mutex<Option<Engine>>,
@@ -60,8 +57,6 @@ pub struct DockerState {
     pub(super) moving: tokio::sync::Mutex<()>,
     /// Locked while this host's records of Compose projects are written.
     pub(super) announcing: tokio::sync::Mutex<()>,
-    /// Locked while a command claims homes.
-    pub(super) claiming: tokio::sync::Mutex<()>,
     /// Locked while weft starts a container that has waited for it.
     pub(super) starting: tokio::sync::Mutex<()>,
     /// Signals that the engine may have deleted volumes.
@@ -79,7 +74,6 @@ impl DockerState {
         };
         Self {
             state: Mutex::new(state),
-            homes: Mutex::new(Homes::restore(stored)),
             ..Self::default()
         }
     }
@@ -99,15 +93,6 @@ impl DockerState {
     /// Changes a part that is not on disk. [`Driver::store`] changes the others.
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         change(&mut self.state.lock())
-    }
-
-    /// Locks the whole state until the result is dropped.
-    pub(super) fn projects(&self) -> MappedMutexGuard<'_, Projects> {
-        MutexGuard::map(self.state.lock(), |state| &mut state.projects)
-    }
-
-    pub(super) fn homes(&self) -> MutexGuard<'_, Homes> {
-        self.homes.lock()
     }
 
     pub fn warnings(&self, containers: &Containers) -> Vec<DaemonWarning> {

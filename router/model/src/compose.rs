@@ -6,10 +6,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use crate::homes::ProjectCopies;
 use crate::objects::{
-    CopyRole, NetworkView, ServiceDefinition, ServiceSpec, ServiceState, Span, compose_network,
+    HostPrefix, NetworkView, Placement, ServiceDefinition, ServiceSpec, ServiceState, Span,
+    StorageId, Turn, compose_network,
 };
+use crate::placement::Layouts;
 use crate::{AddressPlan, Label, NetworkName};
 
 /// Label of a Docker network with its key in the Compose file.
@@ -19,9 +20,6 @@ pub const HOST_BINDING_OPTION: &str = "com.docker.network.bridge.host_binding_ip
 
 /// The services that each service of a file depends on.
 pub type Dependencies = BTreeMap<String, BTreeSet<String>>;
-
-/// The services with `mode: global`, each with Docker's names of its volumes on file servers.
-pub type GlobalServices = BTreeMap<String, BTreeSet<String>>;
 
 /// A project whose networks a host keeps on weft. The host stores this as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +36,9 @@ pub struct HeldProject {
     /// Names and aliases of the services that the last command's files and profiles enable.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub names: BTreeSet<String>,
+    /// Hash of the last command's file. It covers passwords, so it never leaves the host.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub digest: Option<[u8; 32]>,
     /// The project is back on bridges, except for networks that other containers use too.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_released: bool,
@@ -95,49 +96,57 @@ pub struct PlanRequest {
     pub pid: u32,
 }
 
-/// Request to make this host a home of services that a command is about to start.
+/// Request to begin or end this host's turn. A turn also ends with the process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct ClaimRequest {
-    pub project: String,
-    pub claims: BTreeMap<String, Claim>,
-    pub file: Vec<ServiceDefinition>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub global: GlobalServices,
-    /// The former names of this host's renamed services, by their new names.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub renamed: BTreeMap<String, String>,
-    /// The claims end with this process, unless their containers exist by then.
+pub struct TurnRequest {
+    pub turn: Turn,
     pub pid: u32,
+    pub begins: bool,
+    /// How long to wait for other commands, in milliseconds.
+    pub limit_ms: u64,
 }
 
+/// Request to store this host's part of a project's layout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Claim {
-    pub role: CopyRole,
-    /// As far as the file shows. An image can declare further volumes.
-    pub has_data: bool,
-    /// The other hosts with a copy that the command has planned with.
-    pub known: BTreeSet<Label>,
+pub struct Statement {
+    pub project: String,
+    pub placements: Vec<Placement>,
+    pub file: Vec<ServiceDefinition>,
 }
 
-/// Answer to a [`ClaimRequest`].
+/// Asks what the other hosts' engines have of a project.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FactsRequest {
+    pub project: String,
+    pub volumes: BTreeSet<StorageId>,
+    /// As in [`HeldProject::digest`].
+    pub digest: [u8; 32],
+}
+
+/// Answer to a [`FactsRequest`], by host. Hosts that don't answer are missing.
+pub type ProjectFacts = BTreeMap<Label, HostFacts>;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claimed {
-    /// Another host was faster. Nothing is claimed, and the command must plan again.
-    pub is_outdated: bool,
-    /// The reason why other hosts may not know of the claims.
-    pub unconfirmed: Option<String>,
+pub struct HostFacts {
+    /// Services whose containers have data, and are not on weft.
+    pub on_bridges: BTreeSet<String>,
+    /// Those of the request's volumes that have files.
+    pub filled: BTreeSet<StorageId>,
+    /// `None` if the host has no digest of the project.
+    pub has_same_file: Option<bool>,
 }
 
-/// Request to end this host's homes of services that have no containers here.
+/// Request to take this host off the lists of services that have no containers here.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct VacateRequest {
     pub project: String,
     /// Empty for all.
     pub services: BTreeSet<String>,
-    /// Also the homes of services with data.
+    /// The command has deleted the volumes.
     pub with_data: bool,
 }
 
@@ -256,7 +265,7 @@ pub struct EngineState {
     /// The engine's address for published ports that name none. `None` for all addresses.
     #[serde(default)]
     pub default_address: Option<IpAddr>,
-    /// Names of the engine's volumes.
+    /// Names of the engine's volumes that may have files.
     #[serde(default)]
     pub volumes: BTreeSet<String>,
     /// Containers that Docker has disconnected from their first network, by name.
@@ -303,16 +312,20 @@ pub struct ProjectState {
     /// The cluster has other members.
     pub has_other_hosts: bool,
     pub services: Vec<ServiceOnHost>,
-    pub homes: HomesState,
+    pub layout: ProjectLayout,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HomesState {
+pub struct ProjectLayout {
     /// Name of this host.
     pub node: Label,
-    /// Names of all members.
-    pub members: BTreeSet<Label>,
-    pub copies: ProjectCopies,
+    /// All members by name.
+    pub members: BTreeMap<Label, HostPrefix>,
+    pub services: Layouts,
+    /// The cluster has started the level of placements, so a new one does not end the way back.
+    pub is_converted: bool,
+    /// All members have that level.
+    pub may_convert: bool,
     /// The services in each host's file.
     pub files: BTreeMap<Label, Vec<ServiceDefinition>>,
 }

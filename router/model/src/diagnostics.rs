@@ -6,13 +6,14 @@ pub mod bench;
 pub mod mesh;
 pub mod placement;
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
 use crate::control::{Subject, Warning};
 use crate::objects::Labels;
-use crate::objects::{BackendPorts, Rule};
+use crate::objects::{BackendPorts, Rule, StorageId};
 use crate::ports::firewall::{FirewallQuery, Place};
 use crate::ports::rows::HostRow;
 use crate::reach::Traffic;
@@ -171,6 +172,13 @@ pub enum Question {
         query: Option<FirewallQuery>,
         /// Continue after this place.
         after: Option<Place>,
+    },
+    /// What that host's engine has of a Compose project. It needs level 8.
+    Project {
+        project: String,
+        volumes: BTreeSet<StorageId>,
+        /// The asking host's digest of the file, multiplied by a secret number.
+        blinded: [u8; 32],
     },
     /// Current traffic of that host's containers, for the map. The host measures it for a while
     /// after each question. The answer is the next few items of its report.

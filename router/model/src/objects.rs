@@ -24,6 +24,7 @@ mod limits;
 mod name;
 mod network;
 mod node;
+mod placement;
 mod policy;
 mod project;
 mod qualified_name;
@@ -57,6 +58,7 @@ pub use limits::*;
 pub use name::*;
 pub use network::*;
 pub use node::*;
+pub use placement::{Count, Data, HostList, ListRole, Placement, Turn};
 pub use policy::*;
 pub use project::*;
 pub use qualified_name::*;
@@ -100,6 +102,8 @@ pub enum Object {
     ProjectPart(ProjectPart),
     ProjectHomes(ProjectHomes),
     ProjectFile(ProjectFile),
+    Placement(Placement),
+    Turn(Turn),
     PortReservation(PortReservation),
     ClosedPorts(ClosedPorts),
     /// The writer's public X25519 key.
@@ -115,6 +119,8 @@ pub enum Announcement {
     Project(ProjectPart),
     Homes(ProjectHomes),
     File(ProjectFile),
+    Placement(Placement),
+    Turn(Turn),
     Port(PortReservation),
     Closed(ClosedPorts),
 }
@@ -125,6 +131,8 @@ impl From<Announcement> for Object {
             Announcement::Project(part) => Object::ProjectPart(part),
             Announcement::Homes(part) => Object::ProjectHomes(part),
             Announcement::File(part) => Object::ProjectFile(part),
+            Announcement::Placement(one) => Object::Placement(one),
+            Announcement::Turn(turn) => Object::Turn(turn),
             Announcement::Port(reservation) => Object::PortReservation(reservation),
             Announcement::Closed(closed) => Object::ClosedPorts(closed),
         }
@@ -167,6 +175,8 @@ impl Object {
             Object::ProjectPart(_) => Kind::PROJECT_PART,
             Object::ProjectHomes(_) => Kind::PROJECT_HOMES,
             Object::ProjectFile(_) => Kind::PROJECT_FILE,
+            Object::Placement(_) => Kind::PLACEMENT,
+            Object::Turn(_) => Kind::TURN,
             Object::PortReservation(_) => Kind::PORT_RESERVATION,
             Object::ClosedPorts(_) => Kind::CLOSED_PORTS,
             Object::NoiseKey(_) => Kind::NOISE_KEY,
@@ -203,6 +213,8 @@ impl Object {
             Object::ProjectPart(part) => part.key(),
             Object::ProjectHomes(part) => part.key(),
             Object::ProjectFile(part) => part.key(),
+            Object::Placement(one) => one.key(),
+            Object::Turn(turn) => turn.key(),
             Object::PortReservation(reservation) => reservation.key(),
             Object::ClosedPorts(closed) => closed.key(),
             Object::Inventory(inventory) => inventory.key(),
@@ -236,6 +248,8 @@ impl Object {
             Object::ProjectPart(v) => versioned(kind, v),
             Object::ProjectHomes(v) => versioned(kind, v),
             Object::ProjectFile(v) => [versioned(kind, v), v.tail()].concat(),
+            Object::Placement(v) => versioned(kind, v),
+            Object::Turn(v) => versioned(kind, v),
             Object::PortReservation(v) => versioned(kind, v),
             Object::ClosedPorts(v) => versioned(kind, v),
             Object::NoiseKey(v) => versioned(kind, v),
@@ -286,6 +300,8 @@ impl Object {
             Kind::PENDING_REMOVAL => Object::PendingRemoval(read(kind, value)?),
             Kind::TOKEN_USES => Object::TokenUses(read(kind, value)?),
             Kind::PROJECT_PART => Object::ProjectPart(read(kind, value)?),
+            Kind::PLACEMENT => Object::Placement(read(kind, value)?),
+            Kind::TURN => Object::Turn(read(kind, value)?),
             Kind::PROJECT_HOMES => Object::ProjectHomes(read(kind, value)?),
             Kind::PROJECT_FILE => {
                 Object::ProjectFile(ProjectFile::decode(value.strip_prefix(&[kind.version()])?)?)

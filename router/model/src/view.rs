@@ -24,8 +24,8 @@ use crate::objects::Binding;
 use crate::objects::{ClosedPorts, PolicyMode, services_of_containers, unrecorded_services};
 use crate::objects::{Endpoint, Liveness, ManualName, Member, NetworkView, Rule, Service};
 use crate::objects::{
-    Kind, Level, PortReservation, ProjectFile, ProjectHomes, ProjectPart, PublicKey,
-    REPLICATED_LABEL,
+    Kind, Level, Placement, PortReservation, ProjectFile, ProjectHomes, ProjectPart, PublicKey,
+    REPLICATED_LABEL, Turn,
 };
 use crate::path::{Path, PathInfo};
 use crate::public::is_public;
@@ -134,6 +134,10 @@ pub struct View {
     pub homes: Vec<(NodeId, ProjectHomes)>,
     /// The files of these projects on each member.
     pub files: Vec<(NodeId, ProjectFile)>,
+    /// The members' parts in the layouts of Compose projects.
+    pub placements: Vec<(NodeId, Placement)>,
+    /// The changes of Compose projects for which members want or have the turn.
+    pub turns: Vec<(NodeId, Turn)>,
     /// Removed nodes whose addresses are not free yet.
     pub blocked: Vec<Blocked>,
     /// State of the `vxlan` carrier; `None` if this host lists no trusted subnet and doesn't use
@@ -237,6 +241,8 @@ impl View {
             projects: Vec::new(),
             homes: Vec::new(),
             files: Vec::new(),
+            placements: Vec::new(),
+            turns: Vec::new(),
             blocked: Vec::new(),
             vxlan: None,
             admissions: BTreeMap::new(),

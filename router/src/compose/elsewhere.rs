@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use weft_client::{Client, routes};
 use weft_compose::arguments::Arguments;
-use weft_compose::constraints::is_single;
 use weft_compose::model::{Condition, Model, Port};
 use weft_compose::rows::{local_row, rows_of};
-use weft_compose::warning::{doubled_text, paused_text};
+use weft_compose::warning::paused_text;
 use weft_model::command;
 use weft_model::compose::ProjectState;
 use weft_model::objects::ServiceState;
@@ -59,7 +58,6 @@ pub(super) fn report(
             .keys()
             .filter(|name| is_here(&state, name) && (named.is_empty() || named.contains(name)))
             .collect();
-        warn_of_second_singles(&model, &state, &restarted);
         if !arguments.has(&["--no-deps"]) {
             notes.extend(missed_restarts(&model, &state, &restarted));
         }
@@ -75,16 +73,18 @@ fn of_second_copies(arguments: &Arguments, state: &ProjectState) -> Vec<String> 
     let named = &arguments.operands;
     let is_pause = match arguments.command[0].to_str() {
         Some("stop" | "kill") => true,
-        // The other forms end homes.
+        // The other forms take this host off the list.
         Some("down" | "rm") => named.is_empty() && !arguments.deletes_volumes(),
         _ => false,
     };
 
-    let services = state.homes.copies.iter();
+    let services = state.layout.services.iter();
     let stopped =
         services.filter(|(name, _)| is_pause && (named.is_empty() || named.contains(name)));
-    let notes = stopped.filter_map(|(name, copies)| {
-        let own = copies.own().filter(|own| copies.has_stand_in(own))?;
+    let notes = stopped.filter_map(|(name, layout)| {
+        let mut rows = rows_of(state, name);
+        let has_stand_in = rows.clone().any(|row| !row.local && row.state.is_running());
+        let own = rows.find(|row| row.local && has_stand_in && layout.has_data())?;
         Some(paused_text(&plain(name.clone()), own.node.as_str()))
     });
     notes.collect()
@@ -124,21 +124,6 @@ fn unaffected(arguments: &Arguments, state: &ProjectState) -> Vec<String> {
         ))
     });
     notes.collect()
-}
-
-/// Warns if one of these services has `replicas: 1`, and is about to start beside another host's.
-pub(super) fn warn_of_second_singles(model: &Model, state: &ProjectState, started: &[&String]) {
-    for &name in started {
-        let is_stopped = local_row(state, name).is_some_and(|row| !row.state.is_running());
-        let running = rows_of(state, name).filter(|row| !row.local && row.state.is_running());
-        let hosts: Vec<&str> = running.map(|row| row.node.as_str()).collect();
-        if is_single(&model.services[name]) && is_stopped && !hosts.is_empty() {
-            eprintln!(
-                "weft: warning: {}",
-                doubled_text(name, &hosts.join(" and "))
-            );
-        }
-    }
 }
 
 /// Returns a note for each `restart: true` between one of these services and another host's.

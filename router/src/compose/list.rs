@@ -9,7 +9,6 @@ use weft_client::{Client, routes};
 use weft_compose::arguments::Arguments;
 use weft_compose::rows::{all_rows, rows_of};
 use weft_model::compose::{ProjectState, ServiceOnHost};
-use weft_model::homes::Copies;
 use weft_model::objects::ContainerPorts;
 
 use super::program::Compose;
@@ -82,11 +81,11 @@ pub(super) fn ps(
 
 /// Says why this host's clients don't use a copy.
 fn remark(state: &ProjectState, row: &ServiceOnHost) -> &'static str {
-    let copies = state.homes.copies.get(&row.service).into_iter();
-    let mut homes = copies.flat_map(Copies::primaries);
+    let layout = state.layout.services.get(&row.service).into_iter();
+    let mut rivals = layout.flat_map(|layout| layout.rivals());
     if !row.spare {
         ""
-    } else if homes.any(|one| one.node == row.node) {
+    } else if rivals.any(|one| one.node == row.node) {
         ", for other clients"
     } else {
         ", spare"

@@ -10,7 +10,6 @@ use weft_compose::rows::{local_row, rows_of};
 
 use super::ComposeArgs;
 use super::docker;
-use super::elsewhere::warn_of_second_singles;
 use super::list::project_state;
 use super::program::Compose;
 use super::waiting::Waiter;
@@ -51,7 +50,6 @@ pub(super) fn resume(
         .filter(|name| !model.providers.contains_key(*name));
     let mut services = model.closure(named, &|name| here(name).is_none());
     model.sort_by_depth(&mut services);
-    warn_of_second_singles(&model, &state, &services);
 
     let mut dependencies = services.iter().flat_map(|name| model.dependencies(name));
     if !dependencies.any(|(name, _)| here(name).is_none() && rows_of(&state, name).next().is_some())

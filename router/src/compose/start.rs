@@ -10,11 +10,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use weft_client::{Client, Post, WRITE_TIMEOUT, routes};
 use weft_compose::arguments::{Arguments, StartKind};
+use weft_compose::definitions::digest;
 use weft_compose::dependencies::{awaited, awaited_at_end};
 use weft_compose::findings::Findings;
 use weft_compose::model::Model;
 use weft_compose::override_file;
-use weft_compose::plan::{Decision, Plan, Request};
+use weft_compose::plan::{Plan, Request};
 use weft_compose::rows::rows_of;
 use weft_compose::services::examine;
 use weft_compose::storage::filled_sources;
@@ -24,14 +25,15 @@ use weft_model::compose::{
 };
 
 use super::ComposeArgs;
-use super::claim::Claimant;
 use super::elsewhere::{missed_restarts, unreachable_dependencies};
 use super::exposure;
+use super::layout::Settler;
 use super::orphans;
 use super::program::Compose;
 use super::update::{Prepared, Update};
 use super::vips;
-use super::waiting::{Deferred, Waiter, whereabouts};
+use super::waiting::{Waiter, whereabouts};
+use crate::remote::LATER_HOSTS_VARIABLE;
 use crate::show;
 
 /// Time that containers may take to stop when they move, besides the usual timeout.
@@ -40,6 +42,7 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Containers by name.
 type Owners<'a> = BTreeMap<&'a str, &'a ContainerOwner>;
 
+#[derive(Clone, Copy)]
 struct Start<'a> {
     args: &'a ComposeArgs,
     arguments: &'a Arguments,
@@ -57,7 +60,12 @@ pub(super) fn start(
     client: &Client,
 ) -> Result<ExitCode> {
     if let Some(own) = arguments
-        .written(&["--dependency-timeout", "--move-all", "--close-ports"])
+        .written(&[
+            "--dependency-timeout",
+            "--move-all",
+            "--close-ports",
+            "--accept",
+        ])
         .first()
     {
         let flag = own.split('=').next().unwrap_or(own);
@@ -107,12 +115,19 @@ pub(super) fn start(
         selected,
         is_named: !named.is_empty(),
         with_dependencies: !arguments.has(&["--no-deps"]),
-        scaled_to_zero: services
-            .filter(|name| arguments.wanted_count(&model, name) == 0)
+        scales: services
+            .filter_map(|name| Some((name, arguments.scale(name)?)))
             .collect(),
         on_bridges: BTreeSet::new(),
         leftovers: BTreeSet::new(),
         filled: BTreeSet::new(),
+        later_hosts: std::env::var(LATER_HOSTS_VARIABLE)
+            .ok()
+            .and_then(|text| text.parse().ok())
+            .unwrap_or(0),
+        facts: None,
+        accepted: args.accept.iter().copied().collect(),
+        new_id: rand::random(),
     };
 
     let start = Start {
@@ -146,7 +161,7 @@ impl<'a> Start<'a> {
         // Containers that move must be able to start on weft too.
         let checked = request.on_bridges.iter().copied();
         let checked: Vec<&String> = checked.chain(candidates.iter().copied()).collect();
-        let (project, findings) = examine(self.model, &engine, &checked);
+        let (mut project, findings) = examine(self.model, &engine, &checked);
         report(&findings, self.arguments)?;
 
         if !self.args.close_ports {
@@ -166,15 +181,16 @@ impl<'a> Start<'a> {
             );
         }
 
-        let (plan, state) = self.claimant().settle(&request)?;
+        let (plan, state) = self.settler().settle(&mut request)?;
         if !self.arguments.is_dry_run() {
+            project.digest = Some(digest(self.model));
             self.hold(project, &moved, &request)?;
             vips::reconcile(self.client, self.model, &plan.lasting())?;
         }
 
         let lasting = plan.lasting();
         exposed.retain(|name, _| lasting.contains(name) || request.on_bridges.contains(name));
-        let count = |name: &str| self.arguments.wanted_count(self.model, name);
+        let count = |name: &str| plan.steps[&name.to_owned()].count;
         let uneven = vips::uneven_replicas(self.model, &state, &lasting, count);
         let notes = exposed.into_values().flatten().chain(uneven);
         for note in notes.chain(missed_restarts(self.model, &state, &lasting)) {
@@ -189,36 +205,22 @@ impl<'a> Start<'a> {
                 return Ok(code);
             }
         }
+
+        let counts = lasting.iter().map(|name| (*name, plan.steps[name].count));
+        let mut counts: Vec<(&String, usize)> = counts.collect();
+        counts.retain(|(name, count)| *count != self.arguments.wanted_count(self.model, name));
+        let arguments = &self.arguments.with_scales(&counts);
+        let scaled = Start { arguments, ..*self };
+
         let all = match request.with_dependencies {
             true => &candidates,
             false => &request.selected,
         };
-        let done = self.update(&plan).run_stage(all, &request.selected);
-        let result = done.and_then(|done| match plan.elsewhere.is_empty() && done.is_empty() {
-            true => self.start_alone(&request, &plan),
-            false => self.start_beside_others(&request, &plan, &state, &done),
-        });
-        if result.as_ref().is_err_and(|error| error.is::<Deferred>())
-            && let Some(code) = self.keep_claims(&plan)?
-        {
-            return Ok(code);
+        let done = scaled.update(&plan).run_stage(all, &request.selected)?;
+        match plan.elsewhere.is_empty() && done.is_empty() && counts.is_empty() {
+            true => scaled.start_alone(&request, &plan),
+            false => scaled.start_beside_others(&request, &plan, &state, &done),
         }
-        result
-    }
-
-    /// Creates the containers of new homes, whose claims would end with this process. Returns the
-    /// exit status if Compose fails.
-    fn keep_claims(&self, plan: &Plan<'a>) -> Result<Option<ExitCode>> {
-        for name in &plan.here {
-            if matches!(
-                plan.steps[name].decision,
-                Decision::First | Decision::Replica
-            ) && let Some(code) = self.up_alone(name, &["--no-start"])?
-            {
-                return Ok(Some(code));
-            }
-        }
-        Ok(None)
     }
 
     fn update(&self, plan: &Plan<'a>) -> Update<'a> {
@@ -239,8 +241,8 @@ impl<'a> Start<'a> {
         seconds.map(Duration::from_secs)
     }
 
-    fn claimant(&self) -> Claimant<'a> {
-        Claimant {
+    fn settler(&self) -> Settler<'a> {
+        Settler {
             arguments: self.arguments,
             client: self.client,
             model: self.model,
@@ -380,7 +382,9 @@ impl<'a> Start<'a> {
         }
         // Without names, Compose would start all services.
         if plan.here.is_empty() {
-            eprintln!("weft: no service of the project belongs to this host");
+            eprintln!(
+                "weft: no service of the project belongs to this host; to add one: weft compose up -d SERVICE"
+            );
             return orphans::remove(self.arguments, self.compose, self.model, state);
         }
         if self.kind == StartKind::Watch {
@@ -412,14 +416,15 @@ impl<'a> Start<'a> {
             let first = self.first(request, plan, state, &last);
             for name in &first {
                 wait_before(&[name])?;
-                let prepared = self.update(plan).prepare(&[name], &[])?;
+                let mut prepared = self.update(plan).prepare(&[name], &[])?;
                 if prepared.is_current {
                     self.update(plan).start(name)?;
                 } else if let Some(code) = self.up_alone(name, &["--detach"])? {
                     return Ok(code);
                 }
+                prepared.end_turns();
                 earliest.get_or_insert(prepared);
-                self.claimant().announce(&plan.lasting())?;
+                self.settler().announce(plan)?;
             }
 
             // Compose would run a job a second time.
@@ -480,15 +485,12 @@ impl<'a> Start<'a> {
         ]);
         // In `run`, `-t` asks for a terminal.
         if self.kind == StartKind::Up {
-            flags.extend(self.arguments.written(&[
-                "--scale",
-                "-t",
-                "--timeout",
-                "--remove-orphans",
-            ]));
-        } else {
-            flags.extend(self.arguments.scale_flag(service));
+            flags.extend(
+                self.arguments
+                    .written(&["-t", "--timeout", "--remove-orphans"]),
+            );
         }
+        flags.extend(self.arguments.scale_flag(service));
         if self.arguments.has(&["--always-recreate-deps"]) {
             flags.push("--force-recreate".to_owned());
         }
@@ -560,6 +562,14 @@ impl<'a> Start<'a> {
 
         words.extend(self.arguments.command[1..].iter().cloned());
         if matches!(self.kind, StartKind::Up | StartKind::Create) {
+            let scales = services
+                .iter()
+                .filter_map(|name| self.arguments.scale_flag(name));
+            let at = words
+                .iter()
+                .position(|word| word == "--")
+                .unwrap_or(words.len());
+            words.splice(at..at, scales.map(OsString::from));
             words.extend(added.into_iter().chain(providers).map(OsString::from));
         }
         words

@@ -24,10 +24,12 @@ use weft_compose::start_first::{self, Order, order};
 use weft_compose::steps::{Steps, condition, has_running_dependent, selection};
 use weft_compose::watch::{monitor, stated_monitor};
 use weft_model::compose::Replica;
+use weft_model::objects::Turn;
 
 use super::docker;
 use super::program::Compose;
 use super::replicas::{Replicas, is_awaited};
+use super::turn::OwnTurn;
 use files::with_outdated_files;
 use steps::Executor;
 
@@ -55,6 +57,8 @@ pub(super) struct Update<'a> {
 /// The work that is done before the user's command.
 pub(super) struct Prepared<'a> {
     replicas: Replicas<'a>,
+    /// They end with the command at the latest.
+    turns: Vec<OwnTurn<'a>>,
     /// Flags that must not take effect a second time.
     spent: Vec<&'static str>,
     /// Services that were started before the command, and that Compose would run a second time.
@@ -84,6 +88,7 @@ impl<'a> Update<'a> {
     ) -> Result<Prepared<'a>> {
         let mut prepared = Prepared {
             replicas: Replicas::read(self.client, &self.model.name, self.arguments, self.timeout)?,
+            turns: Vec::new(),
             spent: Vec::new(),
             jobs: Vec::new(),
             is_current: false,
@@ -121,6 +126,7 @@ impl<'a> Update<'a> {
         };
         let forced: Vec<&String> = services.iter().filter(is_forced).copied().collect();
         let ending = self.ending(&before, services, &forced)?;
+        prepared.turns = self.take_turns(&ending)?;
         let steps = Steps::new(self.model, services, &ending, self.is_detached());
         if !self.starts() || (steps.early.is_empty() && !must_create) {
             for name in services {
@@ -155,6 +161,25 @@ impl<'a> Update<'a> {
             .extend(FORCING.iter().chain([&FORCING_DEPENDENCIES]));
         prepared.is_current = true;
         Ok(prepared)
+    }
+
+    /// Keeps commands on other hosts from ending their replicas of these services at the same time.
+    /// An attached command would never give its turns back.
+    fn take_turns(&self, ending: &[&Replica]) -> Result<Vec<OwnTurn<'a>>> {
+        let shared = ending
+            .iter()
+            .filter(|one| one.is_served_elsewhere || !one.unready_on.is_empty());
+        let services: BTreeSet<&String> = shared
+            .filter(|_| self.is_detached())
+            .map(|one| &one.service)
+            .collect();
+        let turns = services.into_iter().map(|name| Turn {
+            project: self.model.name.clone(),
+            service: Some(name.clone()),
+        });
+        turns
+            .map(|turn| OwnTurn::take(self.client, turn, self.timeout))
+            .collect()
     }
 
     /// Whether the command is an `up` that starts containers.
@@ -378,7 +403,8 @@ impl<'a> Update<'a> {
 
     /// Ends with the user's command.
     pub(super) fn finish(&self, prepared: &Prepared<'_>, words: &[OsString]) -> Result<ExitCode> {
-        if self.awaits_replicas() {
+        // The end of a turn tells the other hosts of the new containers.
+        if self.awaits_replicas() || !prepared.turns.is_empty() {
             return Ok(self
                 .run_command(prepared, words)?
                 .unwrap_or(ExitCode::SUCCESS));
@@ -430,6 +456,10 @@ impl Prepared<'_> {
     /// Compares the containers at the end with those before an earlier step of the command.
     pub(super) fn continue_from(&mut self, earlier: Self) {
         self.replicas = earlier.replicas;
+    }
+
+    pub(super) fn end_turns(&mut self) {
+        self.turns.clear();
     }
 
     /// Keeps the user's command from starting these services a second time.

@@ -1,18 +1,15 @@
-//! The forms of `down` and `rm` that end homes.
+//! The forms of `down` and `rm` that take this host off the lists of services.
 
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use weft_client::{Client, routes};
 use weft_compose::arguments::Arguments;
-use weft_model::command;
-use weft_model::compose::{ProjectState, VacateRequest};
-use weft_model::objects::CopyState;
+use weft_model::compose::VacateRequest;
 
-use super::list::project_state;
 use super::program::Compose;
 
-/// Returns `None` if the command ends no home, and so is left to Compose.
+/// Returns `None` if the command changes no list, and so is left to Compose.
 pub(super) fn run(
     project: String,
     arguments: &Arguments,
@@ -34,49 +31,16 @@ pub(super) fn run(
         services: arguments.operands.iter().cloned().collect(),
         with_data,
     };
-    match client.post(&routes::COMPOSE_VACATE, &request) {
-        Ok(kept) => {
-            if let Ok(state) = project_state(client, &request.project) {
-                report_second_copies(&request, &state);
-            }
-            for service in kept {
-                eprintln!(
-                    "weft: note: {service} keeps its home here, because Compose deletes neither \
-                     directories nor external volumes; to end it: weft compose release"
-                );
-            }
-        }
-        Err(error) => {
-            eprintln!("weft: warning: can't end the homes here, so repeat the command: {error}")
-        }
+    let kept = client.post(&routes::COMPOSE_VACATE, &request);
+    let kept = kept.context("the containers are removed, but the layout still has this host")?;
+    for service in kept {
+        let why = match with_data {
+            true => "Compose deletes neither directories nor external volumes",
+            false => "its data is here",
+        };
+        eprintln!(
+            "weft: note: {service} still belongs to this host, because {why}; to end that: weft compose release"
+        );
     }
     Ok(Some(ExitCode::SUCCESS))
-}
-
-/// Says whether the named copies with data are retired, if their service has another copy.
-fn report_second_copies(request: &VacateRequest, state: &ProjectState) {
-    for (service, copies) in &state.homes.copies {
-        let Some(own) = copies.own().map(|own| own.copy) else {
-            continue;
-        };
-        let is_removed = request.services.contains(service) && own.state == CopyState::Removed;
-        if !is_removed
-            || copies
-                .other_primaries()
-                .all(|one| one.copy.group != own.group)
-        {
-            continue;
-        }
-
-        if own.is_primary() {
-            eprintln!(
-                "weft: note: {service} keeps its home here, because no copy with other data runs"
-            );
-        } else {
-            eprintln!(
-                "weft: note: the copy of {service} here is retired; to give it clients again: {}",
-                command!("weft compose up -d").operand(service)
-            );
-        }
-    }
 }

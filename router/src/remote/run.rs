@@ -32,6 +32,8 @@ const WATCH: &str = concat!(
 
 /// Set for a command that may end with [`DEFERRED_STATUS`] instead of waiting for another host.
 pub(crate) const MAY_DEFER_VARIABLE: &str = "WEFT_MAY_DEFER";
+/// The number of hosts on which the command has not run yet, so that this one leaves them their share.
+pub(crate) const LATER_HOSTS_VARIABLE: &str = "WEFT_LATER_HOSTS";
 /// Set for a command that must not end before the containers that it has started serve.
 pub(crate) const AWAITS_REPLICAS_VARIABLE: &str = "WEFT_AWAITS_REPLICAS";
 /// `EX_TEMPFAIL` of sysexits.h: the command is to run again after the other hosts.
@@ -152,13 +154,17 @@ pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
             show::line(&format!("==> {host} <=="));
         }
         let may_defer = request.can_defer && !queue.is_empty() && deferrals < MAX_DEFERRALS;
+        visited.retain(|other| *other != host);
+        visited.push(host);
         let mut switches: Vec<String> = awaits.iter().cloned().collect();
         switches.extend(may_defer.then(|| format!("{MAY_DEFER_VARIABLE}=1")));
         if request.can_defer {
-            switches.extend([format!("{STAGE_VARIABLE}={stage}"), rollout.clone()]);
+            let later = format!(
+                "{LATER_HOSTS_VARIABLE}={}",
+                request.hosts.len() - visited.len()
+            );
+            switches.extend([format!("{STAGE_VARIABLE}={stage}"), later, rollout.clone()]);
         }
-        visited.retain(|other| *other != host);
-        visited.push(host);
         let result = run_on(host, request, &replay, switches);
         status = result.as_ref().map_or(1, status_of);
         if may_defer && status == DEFERRED_STATUS {

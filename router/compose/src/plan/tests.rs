@@ -1,7 +1,8 @@
-//! Plans beside hosts that announce no homes.
+//! Plans for a project without a layout.
 
 use serde_json::json;
-use weft_model::compose::{HomesState, ServiceOnHost};
+use weft_model::compose::{ProjectLayout, ServiceOnHost};
+use weft_model::objects::HostPrefix;
 
 use super::*;
 use crate::dependencies::awaited;
@@ -22,7 +23,13 @@ fn model() -> Model {
 pub(crate) fn state(rows: &str) -> ProjectState {
     let rows = rows.split_whitespace().map(|row| ServiceOnHost {
         service: row.trim_matches('+').to_owned(),
-        node: "other".parse().unwrap(),
+        node: if row.starts_with('+') {
+            "this"
+        } else {
+            "other"
+        }
+        .parse()
+        .unwrap(),
         local: row.starts_with('+'),
         state: ServiceState::Exited(0),
         has_volume: false,
@@ -33,10 +40,14 @@ pub(crate) fn state(rows: &str) -> ProjectState {
         services: rows.collect(),
         is_held: false,
         has_other_hosts: false,
-        homes: HomesState {
+        layout: ProjectLayout {
             node: "this".parse().unwrap(),
-            members: ["this", "other"].map(|name| name.parse().unwrap()).into(),
-            copies: Default::default(),
+            members: [("this", 1), ("other", 2)]
+                .map(|(name, id)| (name.parse().unwrap(), HostPrefix([id; 8])))
+                .into(),
+            services: Default::default(),
+            is_converted: true,
+            may_convert: true,
             files: Default::default(),
         },
     }
@@ -52,14 +63,22 @@ pub(super) fn up<'a>(model: &'a Model, named: &str) -> Request<'a> {
         selected: model.services.keys().filter(is_selected).collect(),
         is_named: !named.is_empty(),
         with_dependencies: true,
-        scaled_to_zero: BTreeSet::new(),
+        scales: BTreeMap::new(),
         on_bridges: BTreeSet::new(),
         leftovers: BTreeSet::new(),
         filled: BTreeSet::new(),
+        later_hosts: 0,
+        facts: None,
+        accepted: BTreeSet::new(),
+        new_id: 1,
     }
 }
 
-pub(crate) fn placed<'a>(model: &'a Model, named: &str, rows: &str) -> Result<Plan<'a>, Refusal> {
+pub(crate) fn placed<'a>(
+    model: &'a Model,
+    named: &str,
+    rows: &str,
+) -> Result<Plan<'a>, Impossible> {
     up(model, named).plan(model, &state(rows))
 }
 
@@ -76,7 +95,7 @@ fn dependency_that_another_host_has_starts_only_if_it_is_named() {
         ("web db", "db", "db cache web"),
         ("web", "db +db cache", "db web"),
         ("proxy", "web", "proxy"),
-        ("", "db proxy", "cache web proxy"),
+        ("", "db proxy", "cache web"),
     ] {
         assert_eq!(
             text(&placed(&model, named, rows).unwrap().here),

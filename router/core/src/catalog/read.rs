@@ -9,9 +9,9 @@ use crate::record::Record;
 use crate::voters::Electorate;
 use weft_model::objects::{
     Birth, BoundName, ClosedPorts, Confirmation, Endpoint, Grant, Kind, Lineage, ManualName,
-    Network, NetworkExtras, NetworkSettings, NodeInfo, Object, PendingRemoval, PortReservation,
-    ProjectFile, ProjectHomes, ProjectPart, PublicKey, Rule, Scope, ServiceRecord, Vote, Voters,
-    default_network, label_key,
+    Network, NetworkExtras, NetworkSettings, NodeInfo, Object, PendingRemoval, Placement,
+    PortReservation, ProjectFile, ProjectHomes, ProjectPart, PublicKey, Rule, Scope, ServiceRecord,
+    Turn, Vote, Voters, default_network, label_key,
 };
 use weft_model::{NetworkName, NodeId, ServiceName};
 
@@ -220,6 +220,25 @@ impl Catalog {
                 Object::ProjectFile(part) if nodes.contains(&writer) => {
                     Some((writer, part.clone()))
                 }
+                _ => None,
+            })
+            .collect()
+    }
+
+    /// The parts of these nodes in the layouts of Compose projects.
+    pub fn placements(&self, nodes: &BTreeSet<NodeId>) -> Vec<(NodeId, Placement)> {
+        self.own_objects(Kind::PLACEMENT)
+            .filter_map(|(writer, object)| match object {
+                Object::Placement(one) if nodes.contains(&writer) => Some((writer, one.clone())),
+                _ => None,
+            })
+            .collect()
+    }
+
+    pub fn turns(&self, nodes: &BTreeSet<NodeId>) -> Vec<(NodeId, Turn)> {
+        self.own_objects(Kind::TURN)
+            .filter_map(|(writer, object)| match object {
+                Object::Turn(turn) if nodes.contains(&writer) => Some((writer, turn.clone())),
                 _ => None,
             })
             .collect()

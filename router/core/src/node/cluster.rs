@@ -274,6 +274,8 @@ impl Cluster {
             projects: replica.catalog.projects(&members),
             homes: replica.catalog.homes(&members),
             files: replica.catalog.files(&members),
+            placements: replica.catalog.placements(&members),
+            turns: replica.catalog.turns(&members),
             networks: self.occupancy.networks(replica, space),
             rules: replica.catalog.rules(),
             unstored_bindings: Vec::new(),

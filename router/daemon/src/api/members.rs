@@ -80,6 +80,17 @@ impl Daemon {
             Question::Firewall { query, after } => {
                 Ok(self.publisher().restrictions_for_member(query, after).await)
             }
+            Question::Project {
+                project,
+                volumes,
+                blinded,
+            } => {
+                let _slot = SLOTS.acquire().await?;
+                Ok(self
+                    .docker_driver()
+                    .facts_for_member(&project, &volumes, blinded)
+                    .await?)
+            }
             Question::Status { skip } => {
                 let _slot = SLOTS.acquire().await?;
                 let own = self.status().await.map_err(|error| error.0)?;

@@ -357,11 +357,17 @@ fn of_compose(table: Table) -> Table {
             daemon.docker_driver().plan_services(plan).await?;
             Ok(Empty {})
         })
-        .json(&routes::COMPOSE_VACATE, |daemon, request| async move {
-            daemon.docker_driver().vacate_homes(request).await
+        .json(&routes::COMPOSE_VACATE, |daemon, request| {
+            to_the_end(async move { daemon.docker_driver().vacate_services(request).await })
         })
-        .json(&routes::COMPOSE_CLAIM, |daemon, request| {
-            to_the_end(async move { daemon.docker_driver().claim_homes(request).await })
+        .json(&routes::COMPOSE_FACTS, |daemon, request| async move {
+            daemon.docker_driver().project_facts(request).await
+        })
+        .json(&routes::COMPOSE_LAYOUT, |daemon, request| {
+            to_the_end(async move { daemon.docker_driver().state_layout(request).await })
+        })
+        .json(&routes::COMPOSE_TURN, |daemon, request| {
+            to_the_end(async move { daemon.docker_driver().change_turn(request).await })
         })
         .json(&routes::COMPOSE_HOLD, |daemon, request| {
             to_the_end(async move {

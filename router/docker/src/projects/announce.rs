@@ -1,12 +1,14 @@
 //! Keeps this host's records of Compose projects up to date, and stores the names that its running
 //! containers have seen.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use tracing::{debug, warn};
+use tracing::warn;
+use weft_compose::state::{following, present_homes};
 use weft_core::node::Command;
+use weft_core::store::Batch;
 use weft_host::containers::private_names::Listing;
 use weft_host::error::ApiError;
 use weft_host::system::process::is_running;
@@ -26,9 +28,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 impl Driver {
     /// Passes the stored names and links on to the name servers.
     pub(crate) fn restore_projects(&self) {
-        let state = self.state.projects();
-        self.private.restore(state.remembered());
-        self.private.set_held(state.held().values());
+        let (remembered, held) = self
+            .state
+            .read(|state| (state.projects.remembered(), state.projects.held().clone()));
+        self.private.restore(remembered);
+        self.private.set_held(held.values());
     }
 
     /// Runs for as long as the daemon lives.
@@ -37,10 +41,8 @@ impl Driver {
         self.core.may_write().await;
 
         loop {
-            let mut checks_volumes = false;
             let deleted = async {
                 self.state.deletions.notified().await;
-                checks_volumes = true;
                 Some(())
             };
             let Some(view) = passes.next_or(deleted).await else {
@@ -53,19 +55,18 @@ impl Driver {
             }
 
             let was_moving = self.is_moving();
-            if let Err(error) = self.announce(checks_volumes).await {
+            if let Err(error) = self.announce_projects().await {
                 passes.fail(format!(
                     "can't tell the other hosts about this host's Compose projects: {}",
                     error.0.text
                 ));
             }
 
-            // Plans and claims that begin during the pause need their timers too.
+            // Plans and turns that begin during the pause need their timers too.
             tokio::time::sleep(PASS_INTERVAL).await;
             let is_waiting = was_moving
                 || self.is_moving()
-                || self.state.projects().plans().len() > 0
-                || self.state.homes().ledger().has_timers()
+                || self.state.read(|state| state.projects.has_commands())
                 || self.has_removed_services();
             if is_waiting {
                 passes.repeat_in(POLL_INTERVAL);
@@ -90,7 +91,7 @@ impl Driver {
     /// Tells the other hosts which services a command is about to create, so that they don't create
     /// them too while the images are pulled.
     pub async fn plan_services(&self, plan: PlanRequest) -> Result<(), ApiError> {
-        self.state.projects().add_plan(plan)?;
+        self.state.change(|state| state.projects.add_plan(plan))?;
 
         // The caller reads the services' states next, and may just have started some.
         self.private.inspected().await;
@@ -98,10 +99,6 @@ impl Driver {
     }
 
     pub(super) async fn announce_projects(&self) -> Result<(), ApiError> {
-        self.announce(false).await
-    }
-
-    pub(super) async fn announce(&self, checks_volumes: bool) -> Result<(), ApiError> {
         let _one_at_a_time = self.state.announcing.lock().await;
         let containers = match self.private.listing() {
             Listing::Pending => return Ok(()),
@@ -111,16 +108,10 @@ impl Driver {
                 Some(self.private.summaries())
             }
         };
-        let volumes = if checks_volumes {
-            self.volumes().await
-        } else {
-            None
-        };
 
         let view = self.core.current_view()?;
-        let is_moving = self.is_moving();
-        let wanted = {
-            let mut projects = self.state.projects();
+        let wanted = self.state.change(|state| {
+            let projects = &mut state.projects;
             let parts = match &containers {
                 Some(containers) => {
                     projects.end_plans(containers, is_running);
@@ -129,40 +120,26 @@ impl Driver {
                 None => with_unknown_states(own_parts(&view)),
             };
 
-            let mut homes = self.state.homes();
-            let (mut records, batch) = homes.update(
-                &view,
-                projects.held(),
-                containers.as_deref(),
-                is_moving,
-                volumes.as_ref(),
-            );
-            if !batch.is_empty() {
-                self.disk.write(None, batch);
-            }
+            let mut records = layout_records(&view, &parts, projects.held());
             records.extend(parts.into_iter().map(Announcement::Project));
+            records.extend(
+                projects
+                    .flags(is_running)
+                    .into_iter()
+                    .map(Announcement::Turn),
+            );
             records
-        };
+        });
         self.replace(own_records(&view), wanted).await
-    }
-
-    /// Returns the engine's volumes if a home depends on them. Without a list, homes stay.
-    async fn volumes(&self) -> Option<BTreeSet<String>> {
-        if !self.state.homes().ledger().has_volumes() {
-            return None;
-        }
-        let engine = self.state.engine.lock().await.clone()?;
-        let listed = engine.volumes().await;
-        listed
-            .inspect_err(|error| debug!(%error, "can't list Docker's volumes"))
-            .ok()
     }
 
     /// Stores which services have data here, so that no other host starts an empty copy after
     /// `docker compose down`.
     async fn remember_data(&self) {
         let containers = self.private.summaries();
-        let mut held: Vec<HeldProject> = self.state.projects().held().values().cloned().collect();
+        let mut held: Vec<HeldProject> = self
+            .state
+            .read(|state| state.projects.held().values().cloned().collect());
         held.retain(|project| !project.is_released);
         let changed = tokio::task::spawn_blocking(move || {
             let exists = |path: &str| Path::new(path).try_exists().unwrap_or(true);
@@ -181,18 +158,19 @@ impl Driver {
         });
 
         for (data, HeldProject { name, .. }) in changed.await.unwrap_or_default() {
-            let mut state = self.state.projects();
-            if let Some(project) = state.held().get(&name).cloned()
-                && !project.is_released
-            {
-                let batch = state.set_held(&name, Some(HeldProject { data, ..project }));
-                self.disk.write(None, batch);
-            }
+            self.store(|state| match state.projects.held().get(&name).cloned() {
+                Some(project) if !project.is_released => state
+                    .projects
+                    .set_held(&name, Some(HeldProject { data, ..project })),
+                _ => Batch::new(),
+            });
         }
     }
 
     fn is_moving(&self) -> bool {
-        !self.state.projects().interrupted().is_empty()
+        !self
+            .state
+            .read(|state| state.projects.interrupted().is_empty())
     }
 
     fn has_removed_services(&self) -> bool {
@@ -201,9 +179,9 @@ impl Driver {
         services.any(|service| service.state == ServiceState::Removed)
     }
 
-    /// Writes records in their order, and removes them in the opposite one. So no host sees this
-    /// host's parts without its homes, which would count as those of an older weft.
-    async fn replace(
+    /// Writes records in their order, and then removes the others. So no host misses both this host's
+    /// homes and the placements that replace them.
+    pub(super) async fn replace(
         &self,
         present: Vec<Announcement>,
         wanted: Vec<Announcement>,
@@ -242,15 +220,12 @@ impl Driver {
         // Until then, some running containers may be missing.
         if self.private.listing() == Listing::Complete {
             let remembered = self.private.with_projects(|names| names.remembered());
-            let batch = self.state.projects().set_remembered(remembered);
-            if !batch.is_empty() {
-                self.disk.write(None, batch);
-            }
+            self.store(|state| state.projects.set_remembered(remembered));
         }
     }
 }
 
-fn own<T: Clone>(view: &View, records: &[(NodeId, T)]) -> impl Iterator<Item = T> {
+pub(super) fn own<T: Clone>(view: &View, records: &[(NodeId, T)]) -> impl Iterator<Item = T> {
     let own = records.iter().filter(|(node, _)| *node == view.me);
     own.map(|(_, record)| record.clone())
 }
@@ -262,12 +237,47 @@ fn own_parts(view: &View) -> Vec<ProjectPart> {
 fn own_records(view: &View) -> Vec<Announcement> {
     let files = own(view, &view.files).map(Announcement::File);
     let homes = own(view, &view.homes).map(Announcement::Homes);
+    let placements = own(view, &view.placements).map(Announcement::Placement);
     let parts = own(view, &view.projects).map(Announcement::Project);
-    files.chain(homes).chain(parts).collect()
+    let turns = own(view, &view.turns).map(Announcement::Turn);
+    files
+        .chain(homes)
+        .chain(placements)
+        .chain(parts)
+        .chain(turns)
+        .collect()
+}
+
+/// Returns the records with which this host follows the layouts of all projects.
+fn layout_records(
+    view: &View,
+    parts: &[ProjectPart],
+    held: &BTreeMap<String, HeldProject>,
+) -> Vec<Announcement> {
+    let mut records: Vec<Announcement> = match following(view, parts) {
+        Some(placements) => placements
+            .into_iter()
+            .map(Announcement::Placement)
+            .collect(),
+        None => present_homes(view, parts)
+            .into_iter()
+            .map(Announcement::Homes)
+            .collect(),
+    };
+
+    // A command states its file before it holds the project.
+    let is_present = |project: &String| {
+        held.get(project).is_some_and(|own| !own.is_released)
+            || parts
+                .iter()
+                .any(|part| part.project == *project && !part.services.is_empty())
+    };
+    let files = own(view, &view.files).filter(|file| is_present(&file.project));
+    records.extend(files.map(Announcement::File));
+    records
 }
 
 fn with_unknown_states(mut parts: Vec<ProjectPart>) -> Vec<ProjectPart> {
-    // The next daemon would take such a row for a copy of an older weft, and so for a home.
     for part in &mut parts {
         part.services.retain(|s| s.state != ServiceState::Planned);
     }

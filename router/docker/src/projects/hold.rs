@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
+use weft_compose::leaving::Departure;
 use weft_core::node::Command;
 use weft_host::containers::private_names::Listing;
 use weft_host::engine::summary::Summary;
@@ -91,7 +92,7 @@ impl Driver {
             (listed.name, network)
         });
         // They only add a warning, so a broken volume driver must not fail the command.
-        let volumes = engine.volumes().await.unwrap_or_default();
+        let volumes = engine.filled_volumes().await.unwrap_or_default();
         let view = self.core.current_view()?;
         let disconnected = containers
             .iter()
@@ -293,9 +294,8 @@ impl Driver {
             .while_stopped(&engine, &containers, &before, |_| false, replacing)
             .await?;
 
-        let view = self.core.current_view()?;
-        self.state.homes().ledger().release(&request.project, &view);
-        self.announce_projects().await?;
+        self.leave_layout(&request.project, Departure::ToBridges, |_| true)
+            .await?;
         // Also those that stayed at an earlier release, because another host used them.
         let names = bridges
             .into_keys()

@@ -9,7 +9,7 @@ use weft_host::containers::project_names::Remembered;
 use weft_host::engine::summary::Summary;
 use weft_host::error::ApiError;
 use weft_model::compose::{HOST_BINDING_OPTION, HeldNetwork, HeldProject, PlanRequest};
-use weft_model::objects::{COMPOSE_SERVICE_LABEL, Labels, PROJECT_LABEL, Span};
+use weft_model::objects::{COMPOSE_SERVICE_LABEL, Labels, PROJECT_LABEL, Span, Turn};
 
 use crate::stored::{json_row, read_rows, replace_rows};
 
@@ -22,6 +22,8 @@ pub(crate) struct Projects {
     held: BTreeMap<String, HeldProject>,
     /// Services that `weft compose` is about to create, by project and process.
     plans: BTreeMap<(String, u32), PlanRequest>,
+    /// The process that wants or has each turn.
+    flags: BTreeMap<Turn, u32>,
     /// Ids of the containers that are stopped for a move, in the order of their start.
     interrupted: Vec<String>,
     /// The stored names of the containers' projects, by the container's id.
@@ -37,6 +39,7 @@ impl Projects {
                 .unwrap_or_default(),
             remembered: read_rows(stored, Table::ProjectNames),
             plans: BTreeMap::new(),
+            flags: BTreeMap::new(),
         }
     }
 
@@ -70,6 +73,30 @@ impl Projects {
 
     pub(crate) fn plans(&self) -> impl ExactSizeIterator<Item = &PlanRequest> {
         self.plans.values()
+    }
+
+    /// Whether a plan or a turn ends with a process.
+    pub(crate) fn has_commands(&self) -> bool {
+        !self.plans.is_empty() || !self.flags.is_empty()
+    }
+
+    /// Returns false if another process has the flag.
+    pub(crate) fn raise_flag(&mut self, turn: &Turn, pid: u32) -> Result<bool, ApiError> {
+        if self.flags.len() >= MAX_PLANS {
+            let text = format!("{MAX_PLANS} other commands of weft compose run; end some");
+            return Err(ApiError::conflict(text));
+        }
+        Ok(*self.flags.entry(turn.clone()).or_insert(pid) == pid)
+    }
+
+    pub(crate) fn lower_flag(&mut self, turn: &Turn, pid: u32) {
+        self.flags.retain(|of, owner| (of, *owner) != (turn, pid));
+    }
+
+    /// Returns the flags whose processes still run.
+    pub(crate) fn flags(&mut self, is_running: impl Fn(u32) -> bool) -> Vec<Turn> {
+        self.flags.retain(|_, pid| is_running(*pid));
+        self.flags.keys().cloned().collect()
     }
 
     pub(crate) fn add_plan(&mut self, plan: PlanRequest) -> Result<(), ApiError> {

@@ -1,5 +1,5 @@
-//! Companions of [`ProjectPart`](super::ProjectPart): the services that belong to a host, and the
-//! file from which it runs them. [`crate::homes`] combines the records of all hosts.
+//! Companions of [`ProjectPart`](super::ProjectPart): the file from which a host runs a project,
+//! and the homes that releases up to 0.7.0 have stored. [`crate::placement`] converts those.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,13 +12,7 @@ use crate::{NodeId, wire};
 /// Label of an endpoint with the [`service_tag`] of its Compose service.
 pub const SERVICE_TAG_LABEL: &str = "weft.compose";
 
-/// Most bytes of a [`HomeEntry`] besides the name of its service.
-const MAX_ENTRY: usize = 48;
-
 /// Part of one host's entries for a project (kind 138).
-///
-/// INVARIANT: an entry stays in its part. Parts arrive one by one, so an entry that moved would be
-/// missing for a moment, as if its home had ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectHomes {
     pub project: String,
@@ -77,12 +71,6 @@ pub enum CopyState {
     Running,
     Stopped,
     Removed,
-}
-
-impl CopyState {
-    pub fn is_active(self) -> bool {
-        matches!(self, Self::Waiting | Self::Running)
-    }
 }
 
 /// The copies of a service with data that the clients of a host use.
@@ -155,12 +143,6 @@ pub struct ServiceDefinition {
 }
 
 impl ProjectHomes {
-    /// Whether the entries of these services fit into one part, whatever their values become.
-    pub fn has_room<'a>(project: &str, services: impl Iterator<Item = &'a String>) -> bool {
-        let entries: usize = services.map(|name| name.len() + MAX_ENTRY).sum();
-        project.len() + entries <= MAX_PART
-    }
-
     pub(super) fn key(&self) -> Vec<u8> {
         part_key(&self.project, self.index)
     }
@@ -175,12 +157,6 @@ impl ProjectFile {
             part.services.push(service.clone());
         }
         parts
-    }
-
-    /// Adds the traits of a service to the result of [`Self::split`].
-    pub fn add_traits(parts: &mut Vec<Self>, project: &str, service: &str, traits: CopyTraits) {
-        let part = Self::with_room(parts, project, wire::encode(&(service, &traits)).len());
-        part.traits.insert(service.to_owned(), traits);
     }
 
     /// Returns the last part, or a new one if the last has no room for `size` bytes.
@@ -239,9 +215,11 @@ mod tests {
             ]
             .into(),
         };
-        let mut parts = Vec::new();
-        ProjectFile::add_traits(&mut parts, "shop", "db", traits);
-        let object = Object::ProjectFile(parts.remove(0));
+        let object = Object::ProjectFile(ProjectFile {
+            project: "shop".to_owned(),
+            traits: [("db".to_owned(), traits)].into(),
+            ..ProjectFile::default()
+        });
         let value = object.encode(Default::default());
 
         let text = format!("    {}\n", data_encoding::HEXLOWER.encode(&value));
@@ -249,26 +227,6 @@ mod tests {
         assert!(golden.contains(&text), "{text}");
         let read = Object::decode(Kind::PROJECT_FILE, &NodeId([1; 32]), &object.key(), &value);
         assert_eq!(read.unwrap().0, object);
-    }
-
-    #[test]
-    fn largest_entry_fits_its_room() {
-        let entry = HomeEntry {
-            service: "s".repeat(300),
-            copy: Some(ServiceCopy {
-                role: CopyRole::Spare,
-                state: CopyState::Removed,
-                has_data: true,
-                group: u32::MAX,
-                rank: u32::MAX,
-            }),
-            used: Some(UsedGroup {
-                group: u32::MAX,
-                rank: u32::MAX,
-                host: HostPrefix([255; 8]),
-            }),
-        };
-        assert!(wire::encode(&entry).len() <= 300 + MAX_ENTRY);
     }
 
     #[test]

@@ -68,6 +68,8 @@ impl Kind {
     pub const CLOSED_PORTS: Kind = Kind(137);
     pub const PROJECT_HOMES: Kind = Kind(138);
     pub const PROJECT_FILE: Kind = Kind(139);
+    pub const PLACEMENT: Kind = Kind(140);
+    pub const TURN: Kind = Kind(141);
 
     /// Which record of this kind counts. It follows from the number, so that it is known for
     /// unknown kinds as well.

@@ -162,7 +162,13 @@ impl Cluster {
                 self.request_one(now, id, node, &Request::Query(question))?;
             }
             Command::Release(endpoint) => self.release(now, &endpoint, done, out)?,
-            Command::Announce(announcement) => self.put(now, &announcement.into(), done, out)?,
+            Command::Announce(announcement) => {
+                let object = Object::from(announcement);
+                if object.kind() == Kind::PLACEMENT {
+                    self.require_level("the hosts of a Compose service can't change", now, out)?;
+                }
+                self.put(now, &object, done, out)?;
+            }
             Command::Retract(announcement) => {
                 let object = Object::from(announcement);
                 self.remove(now, object.kind(), &object.key(), done, out)?;

@@ -68,6 +68,26 @@ impl Cluster {
         }
     }
 
+    /// Starts the level for data that needs it. `refused` begins the error if a member lacks it.
+    pub(super) fn require_level(
+        &mut self,
+        refused: &str,
+        now: Now,
+        out: &mut Vec<Output>,
+    ) -> Result<(), CommandError> {
+        if self.peers.levels().started() >= self.config.level {
+            return Ok(());
+        }
+
+        let behind = self.peers.levels().behind(&self.replica);
+        if !behind.is_empty() {
+            let until = self.held_back(behind.keys());
+            return Err(CommandError::conflict(format!("{refused} {until}")));
+        }
+        self.start_level(now, out);
+        Ok(())
+    }
+
     fn start_level(&mut self, now: Now, out: &mut Vec<Output>) {
         let level = self.config.level;
         self.writing.store(store::format_batch(level), out);

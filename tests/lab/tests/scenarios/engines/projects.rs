@@ -7,13 +7,13 @@ mod dependencies;
 mod exposure;
 mod files;
 mod generated;
-mod homes;
 mod layouts;
 mod list;
 mod moves;
 mod neighbours;
 mod networks;
 mod observe;
+mod placement;
 mod remote;
 mod repairs;
 mod replicas;
@@ -31,9 +31,10 @@ use super::docker::Engines;
 use crate::labels::words;
 
 /// The command of the image `server`. It takes a name and ports, and always serves port 80 unless
-/// another container of its namespace does. It answers as `NAME@HOSTNAME`.
+/// another container of its namespace does. It answers as `NAME@HOSTNAME`, with the name of its host
+/// for `THISHOST`.
 const SERVE: &str = r#"#!/bin/sh
-name=$1; shift
+name=$(echo "$1" | sed "s/THISHOST/$LAB_HOST/"); shift
 for port in ${PORTS-80} "$@"; do lab-tool serve --name "$name@$(hostname)" --port "$port" >/dev/null & done
 wait
 "#;
@@ -58,7 +59,7 @@ pub(crate) fn add_server_image(engines: &[&Engine]) {
     run_on_machine(&["sh", "-ec", build, &files, source]);
 
     let commit = r#"id=$(docker create --stop-signal SIGKILL lab true); docker cp "$0/." "$id:/bin"
-        docker commit --change 'ENTRYPOINT ["serve"]' --change 'CMD []' "$id" server
+        docker commit --change 'ENTRYPOINT ["serve"]' --change 'CMD []' --change "ENV LAB_HOST=$1" "$id" server
         docker rm "$id""#;
     for engine in engines {
         if let Ok(program) = std::env::var("WEFT_LAB_COMPOSE") {
@@ -66,7 +67,10 @@ pub(crate) fn add_server_image(engines: &[&Engine]) {
                 docker compose version | grep -F "$("$0" version --short)""#;
             engine.host().run(&["sh", "-ec", replace, &program]).ok();
         }
-        engine.host().run(&["sh", "-ec", commit, &files]).ok();
+        engine
+            .host()
+            .run(&["sh", "-ec", commit, &files, engine.host().name()])
+            .ok();
     }
 }
 

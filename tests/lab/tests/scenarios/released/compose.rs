@@ -60,7 +60,7 @@ fn virtual_ip_of_a_project_works_on_0_7_0_and_survives_going_back() {
     let lab = Lab::new("older-vips");
     let hosts = lab.two();
     let [new, old] = &hosts;
-    old.install(PREVIOUS);
+    hosts.iter().for_each(|host| host.install(PREVIOUS));
     let engines = [new, old].map(|host| Engine::docker(host, &[]));
     lab.cluster(&hosts);
     add_server_image(&engines.each_ref());
@@ -81,11 +81,23 @@ fn virtual_ip_of_a_project_works_on_0_7_0_and_survives_going_back() {
     both_find_api();
     let vip = resolve(&here, "web", "api");
 
-    for release in [PREVIOUS, Release::Current] {
+    for release in [Release::Current, PREVIOUS, Release::Current] {
         new.install(release);
         new.weft(&["restart"]).ok();
         here.run("weft compose up -d --force-recreate").ok();
         both_find_api();
     }
     assert_eq!(resolve(&here, "web", "api"), vip);
+
+    // A change of the hosts needs the new version everywhere.
+    let added = format!("{file}\n      job: {{ image: server, command: job }}");
+    let here = Project::new(new, "shop", &added);
+    let error = here.run("weft compose up -d").fails_with(1);
+    assert!(error.contains("upgrade h2"), "{error}");
+    old.install(Release::Current);
+    old.weft(&["restart"]).ok();
+    lab.wait("the change is possible", 20, || {
+        here.run("weft compose up -d").is_ok()
+    });
+    both_find_api();
 }

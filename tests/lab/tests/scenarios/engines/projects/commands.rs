@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use weft_lab::{Engine, Host, Lab};
 
-use super::homes::wait_for_row;
+use super::placement::wait_for_row;
 use super::{Project, items, server_at, text, two_hosts};
 use crate::labels::words;
 
@@ -217,8 +217,9 @@ fn dependency_on_another_host_is_awaited_and_never_doubled() {
     attached.wait(Duration::from_secs(30));
     assert_eq!(two.run("docker compose ps -q").ok(), "");
 
-    let named = two.run("weft compose up -d db");
-    assert!(named.stderr.contains("db is on h1 already"), "{named}");
+    let refused = two.run("weft compose up -d db").fails_with(1);
+    assert!(refused.contains("db has its data on h1"), "{refused}");
+    two.run("weft compose --accept second-copy up -d db").ok();
     assert_eq!(two.services(), "db web");
 
     two.run("docker compose down -v").ok();

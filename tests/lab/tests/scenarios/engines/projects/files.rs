@@ -57,7 +57,7 @@ networks: { default: { driver: overlay, attachable: true } }";
     started.ok();
     assert_eq!(one.driver("default"), "weft");
 
-    two.run("weft compose up -d db; docker compose down; docker compose up -d db; weft compose up -d db").ok();
+    two.run("weft compose --accept other-file up -d db; docker compose down; docker compose up -d db; weft compose up -d db").ok();
     engines
         .scene
         .lab

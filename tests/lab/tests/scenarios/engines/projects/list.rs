@@ -59,7 +59,10 @@ pub(super) fn differences(engines: &Engines) -> Vec<String> {
             let is_unknown = (field == "ports" && *value == json!([]))
                 || (field == "addresses" && *value == json!({}));
             let is_same = ours[field] == *value
-                || (field == "addresses" && lead_to_same(h1, value, &ours[field]));
+                || (field == "addresses"
+                    && [h1, h2]
+                        .iter()
+                        .any(|host| lead_to_same(host, value, &ours[field])));
             if !is_same && !is_unknown {
                 found.push(format!(
                     "the list, {field} of {name}: engine {value}, weft {}",
@@ -73,7 +76,8 @@ pub(super) fn differences(engines: &Engines) -> Vec<String> {
     found
 }
 
-/// A restarted container may have a second address, which its engine shows.
+/// A restarted container may have a second address, which its engine shows. In an internal network,
+/// only its own host reaches them.
 fn lead_to_same(client: &Host, theirs: &Value, ours: &Value) -> bool {
     let servers = |addresses| {
         Vec::from_iter(

@@ -119,7 +119,7 @@ fn client_that_starts_before_its_db_gets_no_other_project_s() {
     });
 
     // This file has no db, so the rule is meant for another project's.
-    h1.weft(&words("policy allow web db:80")).ok();
+    h1.weft(&words("policy allow */web */db:80")).ok();
     let stats = Project::new(
         h2,
         "stats",

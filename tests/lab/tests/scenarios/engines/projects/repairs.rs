@@ -1,7 +1,7 @@
 //! Projects whose containers can't reach each other.
 
 use super::commands::has_warning;
-use super::homes::{says, wait_for_status};
+use super::placement::{says, wait_for_status};
 use super::{Project, two_hosts};
 
 #[test]

@@ -1,20 +1,17 @@
 //! A copy that a user asked for gets clients whenever it runs.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use super::commands::has_warning;
-use super::homes::{on_both, says, wait_for_row, wait_for_status};
-use super::{Engines, Project, server_at, two_hosts};
+use super::placement::{on_both, says, wait_for_status};
+use super::{Engines, server_at, two_hosts};
 
 /// Returns a file whose service answers with the name of its host.
 fn file(settings: &str) -> String {
-    // With `bind`, the kernel ignores the type, so the lab needs no file server.
     format!(
         "services:
           web: {{ image: server, command: '${{HOST}}', ports: ['8080:80'], {settings} }}
-          cron: {{ image: server, command: cron, deploy: {{ replicas: 1 }} }}\n\
-        volumes: {{ shared: {{ driver_opts: {{ type: nfs, o: bind, device: /srv }} }} }}"
+          cron: {{ image: server, command: cron, deploy: {{ replicas: 1 }} }}"
     )
 }
 
@@ -38,15 +35,13 @@ fn replica_with_a_log_directory_gets_clients_again_after_a_pause() {
     let engines = two_hosts("replicas-pause");
     let [one, two] = &on_both(&engines, "shop", &file("volumes: ['./logs:/logs']"));
     one.run("weft compose up -d web").ok();
-    two.run("weft compose up -d web").ok();
+    two.run("weft compose --accept second-copy up -d web").ok();
     is_served_by(&engines, "h1 h2");
 
     let notice = "web on h2 gets clients again whenever it starts";
     says(two.run("weft compose stop"), notice);
     wait_for_status(&engines, one, notice);
-    // The length of the pause is the subject: 0.6.0 retired a copy after 5 s.
-    std::thread::sleep(Duration::from_secs(8));
-    says(two.run("weft compose up -d"), notice);
+    two.run("weft compose up -d").ok();
     is_served_by(&engines, "h1 h2");
 
     one.run("docker compose kill").ok();
@@ -67,31 +62,16 @@ fn global_copies_keep_their_clients_when_the_image_gets_a_volume() {
         part.run("weft compose up -d").ok();
         is_served_by(&engines, "h1 h2");
     }
-    wait_for_status(&engines, one, "each with its own data");
+    assert!(!has_warning(&one.host, "second-copy"));
 }
 
 #[test]
-fn new_global_copy_needs_the_label_only_for_data_of_its_own() {
+fn all_copies_of_a_global_service_get_clients_whatever_they_mount() {
     let engines = two_hosts("replicas-server");
-    let global = |settings| file(&format!("deploy: {{ mode: global }}, {settings}"));
-    let up = |parts: &[Project; 2]| {
-        parts[0].run("weft compose up -d").ok();
-        wait_for_row(&engines, &parts[1], "web h1 running");
-        parts[1].run("weft compose up -d")
-    };
-
-    let shared = on_both(&engines, "shared", &global("volumes: ['shared:/data']"));
-    up(&shared).ok();
-    is_served_by(&engines, "h1 h2");
-    assert!(!has_warning(&engines.scene.h1, "second-copy"));
-    for part in shared {
-        part.run("weft compose down -v").ok();
+    let global = file("deploy: { mode: global }, volumes: ['/srv:/volumes', /own]");
+    for part in on_both(&engines, "agent", &global) {
+        part.run("weft compose up -d").ok();
     }
-
-    let own = on_both(&engines, "own", &global("volumes: ['shared:/data', /own]"));
-    says(up(&own), "no client uses the copy here");
-    is_served_by(&engines, "h1");
-    own[1].run("weft compose up -d web").ok();
     is_served_by(&engines, "h1 h2");
 }
 

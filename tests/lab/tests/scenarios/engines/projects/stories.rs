@@ -3,14 +3,13 @@
 
 use std::collections::BTreeSet;
 
-use super::homes::on_both;
+use super::placement::on_both;
 use super::{Dice, Engines, Project, server_at, two_hosts};
 
 /// The database answers with a number that it has written into its volume at its first start.
 const FILE: &str = r#"services:
   db:
     image: server
-    user: ${DB_USER:-0}
     entrypoint: [sh, -c, 'test -s /data/id || cat /proc/sys/kernel/random/uuid >/data/id; exec serve $$(cat /data/id)']
     volumes: ['data:/data']
     ports: ['5432:80']
@@ -20,21 +19,23 @@ volumes: { data: {} }"#;
 
 /// The settings of web, and the command that asks for it on each host.
 const REPLICAS: [(&str, &str); 2] = [
-    ("volumes: ['./logs:/logs']", "weft compose up -d web"),
+    (
+        "volumes: ['./logs:/logs']",
+        "weft compose --accept second-copy up -d web",
+    ),
     ("deploy: { mode: global }", UP),
 ];
 
 const UP: &str = "weft compose up -d";
-const NAMED: &str = "weft compose up -d db";
+const NAMED: &str =
+    "weft compose --accept second-copy,empty-data,old-data,failover,fresh-start up -d db";
 const RACE: &str = "up on both hosts";
 const SPLIT: &str = "cut or heal the network";
-const FAILING: &str = "! DB_USER=unknown weft compose up -d db";
 const NEW_IMAGE: &str = "give the image of web a volume";
-const ACTS: [&str; 17] = [
-    FAILING,
+const ACTS: [&str; 16] = [
     NEW_IMAGE,
     "weft compose up -d --force-recreate --remove-orphans",
-    "docker compose stop; sleep 8; docker compose start || true",
+    "docker compose stop; docker compose start || true",
     "docker compose stop db",
     UP,
     UP,
@@ -94,13 +95,13 @@ impl Story<'_> {
 
     fn up(part: &Project, command: &str) {
         let out = part.run(command);
-        assert!(out.is_ok() || out.stderr.contains("is a spare"), "{out}");
+        assert!(out.is_ok() || out.stderr.contains("nothing was"), "{out}");
     }
 
     fn act(&mut self, at: usize, act: &str) {
         println!("{} on h{}: {act}", self.parts[at].name, at + 1);
         self.is_divided |= self.is_split && act != SPLIT;
-        self.is_requested[at] |= [NAMED, FAILING].contains(&act);
+        self.is_requested[at] |= act == NAMED;
         let part = &self.parts[at];
         match act {
             SPLIT => self.set_split(!self.is_split),
@@ -108,7 +109,7 @@ impl Story<'_> {
                 let change = "docker commit --change 'VOLUME /tmp' $(docker create server)";
                 Self::up(part, &format!("{change} {}-web; {UP}", part.name));
             }
-            _ if act != NAMED && act.starts_with(UP) => Self::up(part, act),
+            _ if act.starts_with(UP) => Self::up(part, act),
             RACE => std::thread::scope(|scope| {
                 for part in &self.parts {
                     scope.spawn(|| Self::up(part, UP));
@@ -122,7 +123,7 @@ impl Story<'_> {
             let out = part.run(&format!("docker exec {}-db-1 sh -c '{read}'", part.name));
             if out.is_ok() {
                 self.data[host] = Some(out.ok());
-                if [NAMED, FAILING].contains(&act) && (host == at || !self.is_split) {
+                if act == NAMED && (host == at || !self.is_split) {
                     self.asked.extend(self.data[host].clone());
                 }
                 if std::mem::take(&mut self.is_requested[host]) {

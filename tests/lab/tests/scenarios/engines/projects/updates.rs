@@ -5,7 +5,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use weft_lab::Spawned;
 
-use super::homes::{on_both, says};
+use super::placement::{on_both, says};
 use super::{Engines, Project, server_at, two_hosts};
 use crate::retry::Tally;
 
@@ -508,4 +508,33 @@ fn hook_runs_once_for_each_version_despite_start_first() {
     project.run("VERSION=v2 weft compose up -d").ok();
     is_served_by(&engines, "v2");
     assert_eq!(project.run("cat log/runs").ok(), "ran\nran");
+}
+
+#[test]
+fn commands_on_two_hosts_at_once_take_turns() {
+    let engines = two_hosts("updates-turns");
+    let file = "services:
+      web:
+        image: server
+        entrypoint: [sh, -c, '${BEFORE:-:}; exec serve ${VERSION:-v1}']
+        ports: ['8080:80']
+        deploy: { mode: global }";
+    let parts = on_both(&engines, "shop", file);
+    for part in &parts {
+        part.run("weft compose up -d").ok();
+    }
+    is_served_by(&engines, "v1");
+    super::placement::wait_for_row(&engines, &parts[0], "web h2 running");
+
+    unnoticed(&engines, || {
+        std::thread::scope(|scope| {
+            for part in &parts {
+                scope.spawn(|| {
+                    part.run("BEFORE='sleep 4' VERSION=v2 weft compose up -d")
+                        .ok()
+                });
+            }
+        });
+        is_served_by(&engines, "v2");
+    });
 }

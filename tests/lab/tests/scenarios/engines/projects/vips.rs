@@ -1,6 +1,6 @@
 //! `deploy.endpoint_mode: vip`.
 
-use super::homes::on_both;
+use super::placement::on_both;
 use super::{Project, two_hosts};
 use crate::labels::words;
 

@@ -15,7 +15,7 @@ volumes: { data: {} }";
 pub(super) fn on_both(engines: &Engines, name: &str, file: &str) -> [Project; 2] {
     let both = Project::on_both(engines, name, file);
     for part in &both {
-        std::fs::write(part.dir.join(".env"), format!("HOST={}", part.host.name())).unwrap();
+        std::fs::write(part.dir.join(".env"), "HOST=THISHOST").unwrap();
     }
     both
 }
@@ -70,33 +70,45 @@ pub(super) fn says(out: Out, text: &str) {
     assert!(out.is_ok() && out.stderr.contains(text), "{out}");
 }
 
+/// Runs a command that must be refused, and returns the codes that it advises to accept.
+#[track_caller]
+pub(super) fn refusal(part: &Project, arguments: &str) -> String {
+    let before = part.run("docker ps -q").ok();
+    let error = part.run(&format!("weft compose {arguments}")).fails_with(1);
+    assert_eq!(part.run("docker ps -q").ok(), before);
+    let (_, advice) = error.split_once("weft compose --accept ").expect(&error);
+    advice.split(' ').next().unwrap().to_owned()
+}
+
+/// Puts a file into the database's volume, which may not exist yet.
+fn fill_volume(part: &Project) {
+    part.run("docker run --rm -v shop_data:/data lab touch /data/rows")
+        .ok();
+}
+
 #[test]
 fn habitual_up_never_leads_to_an_empty_database() {
-    let engines = two_hosts("homes-habit");
+    let engines = two_hosts("placement-habit");
     let [one, two] = &shop(&engines);
 
     let plan = two.run("weft compose --dry-run up -d").ok();
     assert!(
-        plan.contains("use on h1") && plan.contains("this host is its home"),
+        plan.contains("use on h1") && plan.contains("the layout has this host"),
         "{plan}"
     );
+    assert_eq!(refusal(two, "up -d --yes db"), "second-copy");
     two.run("docker compose down; weft compose up -d").ok();
     assert_eq!(two.services(), "web");
 
     two.run("docker compose up -d").ok();
     wait_for_status(&engines, one, "a spare copy on h2");
     uses_only(&engines, two, "db-h1");
-    assert_eq!(two.run("weft compose ps").ok().matches("spare").count(), 1);
 
     one.run("docker compose down").ok();
     uses_only(&engines, two, "");
-    two.run("docker compose down -v").ok();
-    engines.scene.lab.wait("the spare is forgotten", 20, || {
-        !two.run("weft compose ps").ok().contains("h2")
-    });
-    two.run("weft compose up -d web").ok();
-    says(two.run("weft compose up -d"), "the data of db is on h1");
+    two.run("docker compose down -v; weft compose up -d").ok();
     assert_eq!(two.services(), "web");
+    assert_eq!(refusal(two, "up -d db"), "empty-data");
 
     one.run("weft compose down -v").ok();
     two.run("weft compose up -d").ok();
@@ -105,38 +117,29 @@ fn habitual_up_never_leads_to_an_empty_database() {
 }
 
 #[test]
-fn copy_that_the_user_has_replaced_does_not_come_back() {
-    let engines = two_hosts("homes-stale");
+fn a_move_with_the_data_needs_no_consent_and_the_way_back_does() {
+    let engines = two_hosts("placement-stale");
     let [one, two] = &shop(&engines);
-    two.run("weft compose create db").ok();
-    one.run("docker compose stop db; weft compose up -d").ok();
-    uses_only(&engines, two, "db-h1");
-
-    says(two.run("weft compose up -d db"), "clients use both");
-    wait_for_row(&engines, one, "db h2 running");
-    says(
-        one.run("weft compose rm --force --stop db"),
-        "db here is retired",
-    );
+    fill_volume(one);
+    one.run("weft compose stop db").ok();
+    fill_volume(two);
+    wait_for_row(&engines, two, "db h1 exited");
+    says(two.run("weft compose up -d db"), "db moves from h1");
 
     one.host.weft(&["restart"]).ok();
-    says(one.run("weft compose up -d"), "data of db that is not used");
-    assert_eq!(one.run("docker compose ps -q db").ok(), "");
-    one.run("docker compose up -d").ok();
-    uses_only(&engines, one, "db-h2");
+    one.run("weft compose up -d; docker compose up -d db").ok();
+    uses_only(&engines, two, "db-h2");
 
     two.run("docker compose stop db").ok();
     wait_for_row(&engines, one, "db h2 exited");
-    says(
-        one.run("weft compose up -d db"),
-        "it replaces the copy on h2",
-    );
+    assert_eq!(refusal(one, "up -d db"), "old-data");
+    one.run("weft compose --accept old-data up -d db").ok();
     uses_only(&engines, two, "db-h1");
 }
 
 #[test]
-fn spare_is_adopted_while_the_home_is_away_and_each_side_keeps_its_copy() {
-    let engines = two_hosts("homes-split");
+fn after_a_failover_the_old_host_s_clients_change_to_the_new_copy() {
+    let engines = two_hosts("placement-split");
     let lab = &engines.scene.lab;
     let [one, two] = &shop(&engines);
     one.run("weft compose up -d web").ok();
@@ -145,39 +148,24 @@ fn spare_is_adopted_while_the_home_is_away_and_each_side_keeps_its_copy() {
     lab.wait("h1 is down", 60, || {
         two.run("weft compose ps").ok().contains("unknown")
     });
-    two.run("docker compose up -d").ok();
-    wait_for_status(&engines, two, "a spare copy on h2");
-    assert_eq!(two.finds("web", "db"), "");
-    says(
-        two.run("weft compose up -d db"),
-        "clients change to the copy here",
-    );
+    two.run("weft compose up -d --force-recreate").ok();
+    assert_eq!(refusal(two, "up -d db"), "failover,empty-data");
+    two.run("weft compose --accept failover,empty-data up -d db")
+        .ok();
     uses_only(&engines, two, "db-h2");
+    uses_only(&engines, one, "db-h1");
 
     one.host.heal(&two.host);
-    wait_for_status(&engines, one, "choose one");
-    uses_only(&engines, one, "db-h1");
-    uses_only(&engines, two, "db-h2");
-    let listed = one.run("weft compose ps").ok();
-    assert!(listed.contains("running, for other clients"), "{listed}");
-
-    one.run("docker compose down; weft compose up -d").ok();
-    uses_only(&engines, one, "db-h1");
-
-    two.run("docker compose rm -f --stop db").ok();
-    lab.wait("h1 knows it", 20, || {
-        one.run("weft compose ps").ok().contains("data kept")
-    });
-    one.run("weft compose up -d db").ok();
-    uses_only(&engines, two, "db-h1");
-    lab.wait("the warning ends", 20, || {
-        !has_warning(&one.host, "second-copy")
-    });
+    wait_for_status(&engines, one, "a spare copy on h1");
+    uses_only(&engines, one, "db-h2");
+    one.run("docker compose down; docker compose up -d db web")
+        .ok();
+    uses_only(&engines, one, "db-h2");
 }
 
 #[test]
 fn removed_host_leaves_no_empty_database_behind() {
-    let engines = two_hosts("homes-lost");
+    let engines = two_hosts("placement-lost");
     let [one, two] = &shop(&engines);
     one.run("docker compose down; weft reset --yes").ok();
     wait_for_status(&engines, two, "the data of service db");
@@ -186,78 +174,55 @@ fn removed_host_leaves_no_empty_database_behind() {
     assert!(error.contains("weft compose up -d db"), "{error}");
     two.run("docker compose up -d").ok();
     uses_only(&engines, two, "");
-    two.run("weft compose up -d db").ok();
+    two.run("weft compose --accept empty-data up -d db").ok();
     uses_only(&engines, two, "db-h2");
 }
 
 #[test]
-fn moved_scheduler_stays_single_and_its_sidecar_follows() {
-    let engines = two_hosts("homes-single");
+fn replicas_count_for_the_cluster_and_a_moved_scheduler_stays_single() {
+    let engines = two_hosts("placement-single");
     let file = "services:
       cron: { image: server, command: cron, deploy: { replicas: 1 } }
       tunnel: { image: server, entrypoint: [sleep, '600'], stop_signal: KILL, network_mode: 'service:cron' }
-      web: { image: server, command: web }";
+      once: { image: server, command: once }
+      web: { image: server, command: web, deploy: { replicas: 3 } }";
     let [one, two] = &on_both(&engines, "jobs", file);
     let running = |part: &Project| {
-        part.run("docker compose ps --services --status running | sort | xargs")
+        part.run("docker ps --format '{{.Label \"com.docker.compose.service\"}}' | sort | xargs")
             .ok()
     };
 
-    one.run("weft compose up -d && weft compose stop cron").ok();
-    wait_for_row(&engines, two, "cron h1 exited");
-    let moved = two.run("weft compose up -d cron");
-    assert!(
-        moved.is_ok() && !moved.stderr.contains("restart"),
-        "{moved}"
-    );
-    wait_for_row(&engines, one, "cron h2 running");
-
+    // As with `--on`.
+    one.run("WEFT_LATER_HOSTS=1 weft compose up -d").ok();
     two.run("weft compose up -d").ok();
-    wait_for_row(&engines, one, "tunnel h2 running");
-    says(one.run("weft compose up -d"), "tunnel still runs here");
-    one.run("weft compose stop tunnel && weft compose up -d")
-        .ok();
-    assert_eq!([one, two].map(running), ["web", "cron tunnel"]);
+    assert_eq!([one, two].map(running), ["cron once tunnel web web", "web"]);
 
-    for command in ["down", "up -d"] {
-        for part in [one, two] {
-            part.run(&format!("weft compose {command}")).ok();
-        }
+    one.run("weft compose stop cron tunnel").ok();
+    wait_for_row(&engines, two, "cron h1 exited");
+    two.run("weft compose up -d cron").ok();
+    for part in [two, one] {
+        part.run("weft compose down; weft compose up -d").ok();
     }
-    assert_eq!([one, two].map(running), ["web", "cron tunnel"]);
-
-    // These commands start all containers that a host has.
-    wait_for_row(&engines, one, "cron h2 running");
-    one.run("docker compose create cron").ok();
-    wait_for_row(&engines, two, "cron h1 created");
-    for command in ["start", "restart"] {
-        let started = one.run(&format!("weft compose {command}"));
-        says(started, "cron starts here again, and also runs on h2");
-        one.run("weft compose stop cron").ok();
-        wait_for_row(&engines, two, "cron h1 exited");
-    }
-
-    let scaled = one.run("weft compose scale cron=0");
-    assert!(
-        scaled.is_ok() && !scaled.stderr.contains("starts here"),
-        "{scaled}"
-    );
+    assert_eq!([one, two].map(running), ["once web web", "cron tunnel web"]);
 }
 
 #[test]
-fn project_from_a_bridge_keeps_its_own_database() {
-    let engines = two_hosts("homes-bridge");
+fn another_environment_and_a_database_on_a_bridge_are_not_mixed_in() {
+    let engines = two_hosts("placement-bridge");
     let [one, two] = &on_both(&engines, "shop", SHOP);
-    two.run("docker compose up -d").ok();
-    one.run("weft compose up -d db web").ok();
-    says(two.run("weft compose up -d"), "each copy keeps its clients");
-    uses_only(&engines, one, "db-h1");
-    uses_only(&engines, two, "db-h2");
+    two.run("docker compose up -d db").ok();
+    assert_eq!(refusal(one, "up -d"), "fresh-start");
+    two.run("weft compose up -d db").ok();
+
+    let staging = one.run("HOST=staging weft compose up -d").fails_with(1);
+    assert!(staging.contains("--accept other-file"), "{staging}");
+    one.run("weft compose up -d").ok();
+    uses_only(&engines, one, "db-h2");
 }
 
 #[test]
 fn first_up_on_two_hosts_at_once_gives_one_database_and_the_layout_of_the_file() {
-    let engines = two_hosts("homes-race");
+    let engines = two_hosts("placement-race");
     let file = "services:
       db: { image: server, command: db, volumes: [/data] }
       front: { image: server, command: front, deploy: { placement: { constraints: [node.hostname != h1] } } }
@@ -283,7 +248,7 @@ fn first_up_on_two_hosts_at_once_gives_one_database_and_the_layout_of_the_file()
 
 #[test]
 fn terminal_is_asked_before_a_volume_is_split_or_projects_merge() {
-    let engines = two_hosts("homes-consent");
+    let engines = two_hosts("placement-consent");
     let file = "services:
       db: { image: server, command: db, volumes: ['data:/data'] }
       backup: { image: server, command: backup, volumes: ['data:/data:ro'] }\nvolumes: { data: {} }";
@@ -306,23 +271,28 @@ fn terminal_is_asked_before_a_volume_is_split_or_projects_merge() {
         assert_eq!(two.services(), "");
     }
 
-    says(two.run("weft compose up -d backup"), "share volume data");
+    assert_eq!(refusal(two, "run backup"), "split-volume");
+    two.run("weft compose --accept split-volume up -d backup")
+        .ok();
     wait_for_status(&engines, one, "backup on h2 and db on h1 share volume data");
 }
 
 #[test]
 fn directory_of_a_sidecar_is_data_that_outlasts_down_v() {
-    let engines = two_hosts("homes-sidecar");
+    let engines = two_hosts("placement-sidecar");
     let file = "services:
       db: { image: server, command: vpn, environment: [PORTS=81], ports: ['5432:80'] }
       app: { image: server, command: 'db-${HOST}', network_mode: 'service:db', volumes: ['./data:/data'] }
       web: { image: server, command: web }";
     let [one, two] = &on_both(&engines, "shop", file);
     one.run("weft compose up -d").ok();
-    two.run("weft compose up -d; docker compose up -d").ok();
+    two.run("weft compose up -d web; docker compose up -d").ok();
     uses_only(&engines, two, "db-h1");
 
-    says(one.run("weft compose down -v"), "app keeps its home");
+    says(
+        one.run("weft compose down -v"),
+        "app still belongs to this host",
+    );
     uses_only(&engines, two, "");
     let guest = two.run("docker run --rm --network shop_default --entrypoint sh server -c 'nslookup x; probe-musl tcp:80:db'");
     assert!(!guest.ok().contains("db-h2"));
@@ -332,7 +302,7 @@ fn directory_of_a_sidecar_is_data_that_outlasts_down_v() {
 
 #[test]
 fn links_follow_the_home_and_never_lead_to_a_spare() {
-    let engines = two_hosts("homes-links");
+    let engines = two_hosts("placement-links");
     let file = SHOP.replace("command: web", "command: web, links: [db, 'db:sql']");
     let [one, two] = &on_both(&engines, "shop", &file);
     one.run("weft compose up -d web").ok();
@@ -345,14 +315,15 @@ fn links_follow_the_home_and_never_lead_to_a_spare() {
     );
 
     one.run("docker rm -f shop-db-1").ok();
-    two.run("weft compose up -d db").ok();
+    wait_for_row(&engines, two, "db h1 removed");
+    two.run("weft compose --accept empty-data up -d db").ok();
     uses_only(&engines, one, "db-h2");
     assert_eq!(one.finds("web", "sql"), "db-h2");
 }
 
 #[test]
 fn alias_is_not_listed_as_the_service_of_that_name() {
-    let engines = two_hosts("homes-alias");
+    let engines = two_hosts("placement-alias");
     let file = "services:
   db: { image: server, command: db }
   pg: { image: server, command: pg, networks: { default: { aliases: [db] } } }";
@@ -368,7 +339,7 @@ fn alias_is_not_listed_as_the_service_of_that_name() {
 
 #[test]
 fn spare_gets_no_clients_through_the_bridge_of_a_new_network() {
-    let engines = two_hosts("homes-new-network");
+    let engines = two_hosts("placement-new-network");
     let [_, two] = &shop(&engines);
     let file = SHOP.replace(
         "image: server,",
@@ -389,45 +360,12 @@ fn spare_gets_no_clients_through_the_bridge_of_a_new_network() {
 }
 
 #[test]
-fn move_takes_effect_only_when_the_new_copy_has_started() {
-    let engines = two_hosts("homes-failed-move");
-    let [one, two] = &shop(&engines);
-    let stop = || {
-        one.run("weft compose stop db").ok();
-        wait_for_row(&engines, two, "db h1 exited");
-    };
-
-    stop();
-    let broken = SHOP.replace("command: 'db-${HOST}'", "entrypoint: /missing");
-    Project::new(&two.host, "shop", &broken)
-        .run("weft compose up -d db")
-        .fails_with(1);
-    wait_for_row(&engines, one, "db h2 created");
-    one.run("weft compose start db").ok();
-    uses_only(&engines, two, "db-h1");
-    wait_for_status(&engines, two, "a spare copy on h2");
-    Project::new(&two.host, "shop", SHOP)
-        .run("docker compose up -d")
-        .ok();
-    uses_only(&engines, two, "db-h1");
-
-    stop();
-    two.run("docker compose rm -f --stop db; weft compose create db")
-        .ok();
-    two.host.weft(&["restart"]).ok();
-    two.run("docker compose start db").ok();
-    wait_for_status(&engines, one, "a spare copy on h1");
-    one.run("docker compose start db").ok();
-    uses_only(&engines, two, "db-h2");
-}
-
-#[test]
 fn stopped_leftover_from_a_bridge_is_spare() {
-    let engines = two_hosts("homes-leftover");
+    let engines = two_hosts("placement-leftover");
     let file = SHOP.replace("command: web", "command: web, depends_on: [db]");
     let [one, two] = &on_both(&engines, "shop", &file);
     two.run("docker compose up -d; docker compose stop").ok();
-    one.run("weft compose up -d db").ok();
+    one.run("weft compose --accept fresh-start up -d db").ok();
 
     says(
         two.run("weft compose up -d web"),
@@ -441,12 +379,12 @@ fn stopped_leftover_from_a_bridge_is_spare() {
 
 #[test]
 fn directory_from_before_weft_is_not_left_unused_in_silence() {
-    let engines = two_hosts("homes-directory");
+    let engines = two_hosts("placement-directory");
     let [one, two] = &on_both(&engines, "shop", &SHOP.replace("data:/", "./data:/"));
     two.run("weft compose up -d").ok();
 
     let fresh = one.run("mkdir data; weft compose --dry-run up -d");
-    assert!(!fresh.stderr.contains("weft: warning"), "{fresh}");
+    assert!(!fresh.stderr.contains("not used"), "{fresh}");
     says(
         one.run("touch data/rows; weft compose up -d"),
         "data of db that is not used",
@@ -455,7 +393,7 @@ fn directory_from_before_weft_is_not_left_unused_in_silence() {
 
 #[test]
 fn renamed_service_stays_with_its_data_and_leaves_no_orphan() {
-    let engines = two_hosts("homes-renamed");
+    let engines = two_hosts("placement-renamed");
     for (project, volumes, layout) in [
         ("volume", "['data:/data']", ["web", "new"]),
         ("directory", "['./data:/data']", ["web", "new"]),
@@ -481,31 +419,4 @@ fn renamed_service_stays_with_its_data_and_leaves_no_orphan() {
             one.finds("web", "new") == "new"
         });
     }
-}
-
-#[test]
-fn first_copy_that_failed_to_start_is_replaced_and_a_failed_sidecar_moves_nothing() {
-    let engines = two_hosts("homes-failed-start");
-    let file = "services:
-      db: { image: server, command: vpn, user: '${DB:-0}', environment: [PORTS=81], ports: ['5432:80'] }
-      app: { image: server, command: 'db-${HOST}', user: '${APP:-0}', network_mode: 'service:db', volumes: [/data] }
-      web: { image: server, command: web }";
-    let [one, two] = &on_both(&engines, "shop", file);
-    two.run("weft compose up -d web; DB=unknown weft compose up -d db")
-        .fails_with(1);
-    engines.scene.lab.wait("h1 would replace it", 20, || {
-        one.run("weft compose --dry-run up -d db")
-            .stderr
-            .contains("replaces the copy on h2")
-    });
-    one.run("weft compose up -d db app").ok();
-    wait_for_status(&engines, two, "a spare copy on h2");
-
-    one.run("docker compose stop").ok();
-    wait_for_row(&engines, two, "db h1 exited");
-    two.run("APP=unknown weft compose up -d db app")
-        .fails_with(1);
-    wait_for_row(&engines, one, "db h2 running");
-    one.run("docker compose start db app").ok();
-    uses_only(&engines, two, "db-h1");
 }

@@ -1,0 +1,267 @@
+//! Finds the parts of a plan that could split or lose data, or mix two applications.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use clap::ValueEnum;
+use weft_model::NodeName;
+use weft_model::compose::HostFacts;
+use weft_model::objects::{Data, REPLICATED_LABEL, ServiceState};
+
+use super::{Decision, Plan, Planner, Step};
+use crate::definitions::{Difference, definitions};
+use crate::model::Mount;
+use crate::rows::local_row;
+use crate::storage::storage_ids;
+use crate::volumes::split_volumes;
+use crate::warning::{joined, starting};
+
+/// The codes of `--accept`, which never change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Risk {
+    /// Clients use two copies, each with its own data
+    SecondCopy,
+    /// The service moves to a missing or empty volume
+    EmptyData,
+    /// The service moves to a copy that has had no clients
+    OldData,
+    /// The service moves away from a host that does not answer
+    Failover,
+    /// The service starts empty, although another host has its data
+    FreshStart,
+    /// This host joins the project with another file or other variables
+    OtherFile,
+    /// Services that share a volume run on different hosts
+    SplitVolume,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    pub risk: Risk,
+    /// What would happen, and what to do instead.
+    pub text: String,
+}
+
+impl fmt::Display for Risk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let value = self.to_possible_value().ok_or(fmt::Error)?;
+        f.write_str(value.get_name())
+    }
+}
+
+impl Risk {
+    fn because(self, text: String) -> Refusal {
+        Refusal { risk: self, text }
+    }
+}
+
+pub(super) fn find(planner: &Planner<'_>, plan: &Plan<'_>) -> Vec<Refusal> {
+    let mut found = Vec::new();
+    for (name, step) in planner
+        .stated(plan)
+        .filter(|(_, step)| step.data == Data::Own)
+    {
+        match step.decision {
+            Decision::First => found.extend(of_first(planner, name)),
+            Decision::Moved if !step.hosts.is_here => found.extend(of_move(planner, name, step)),
+            Decision::Added => found.push(second_copy(name, step)),
+            // The file has got a volume.
+            Decision::Listed if gets_data(planner, name, step) => {
+                found.push(second_copy(name, step))
+            }
+            _ => {}
+        }
+    }
+
+    let is_failover = found.iter().any(|one| one.risk == Risk::Failover);
+    found.extend(of_file(planner, plan, is_failover));
+    found.extend(of_volumes(planner, plan));
+    found
+}
+
+fn gets_data(planner: &Planner<'_>, name: &str, step: &Step) -> bool {
+    let had_data = step.hosts.layout.has_data()
+        || local_row(planner.state, name).is_some_and(|row| row.has_volume);
+    !had_data && !step.hosts.others.is_empty()
+}
+
+fn second_copy(name: &str, step: &Step) -> Refusal {
+    Risk::SecondCopy.because(format!(
+        "{name} has its data on {}, and clients would alternate between that copy and one here. To \
+         move it, stop it there, and copy the data first. If clients can use either copy, give it the \
+         label {REPLICATED_LABEL}=true",
+        step.other_hosts()
+    ))
+}
+
+fn facts<'a>(planner: &Planner<'a>) -> impl Iterator<Item = (&'a NodeName, &'a HostFacts)> {
+    planner.request.facts.iter().flatten()
+}
+
+fn has_data_of(planner: &Planner<'_>, name: &str, facts: &HostFacts) -> bool {
+    facts.on_bridges.contains(name) || !facts.filled.is_disjoint(&storage_ids(planner.model, name))
+}
+
+/// Whether this host may have the service's data. A directory with files can be a part of the
+/// checkout, and an application may never write to some of its volumes.
+fn is_filled(planner: &Planner<'_>, name: &String) -> bool {
+    let named = planner
+        .model
+        .data_mounts(name)
+        .filter(|mount| !mount.source.is_empty());
+    let (directories, volumes): (Vec<&Mount>, Vec<&Mount>) =
+        named.partition(|mount| mount.directory().is_some());
+    if directories.is_empty() && volumes.is_empty() {
+        return planner.request.on_bridges.contains(name)
+            || local_row(planner.state, name).is_some_and(|row| row.has_volume);
+    }
+
+    let has_files = |mount: &&Mount| planner.request.filled.contains(&mount.source);
+    directories.iter().all(has_files) && (volumes.is_empty() || volumes.iter().any(has_files))
+}
+
+fn of_first(planner: &Planner<'_>, name: &String) -> Option<Refusal> {
+    let rows = planner.state.services.iter();
+    let kept =
+        rows.filter(|row| row.service == *name && !row.local && row.state == ServiceState::Removed);
+    let found = facts(planner).filter(|(_, facts)| has_data_of(planner, name, facts));
+    let hosts: BTreeSet<&NodeName> = found
+        .map(|(host, _)| host)
+        .chain(kept.map(|row| &row.node))
+        .collect();
+
+    (!hosts.is_empty() && !planner.request.on_bridges.contains(name) && !is_filled(planner, name))
+        .then(|| {
+            Risk::FreshStart.because(format!(
+            "{name} would start empty, although {} has its data. To use that, first run there: {}",
+            joined(hosts),
+            starting(name)
+        ))
+        })
+}
+
+fn of_move(planner: &Planner<'_>, name: &String, step: &Step) -> Vec<Refusal> {
+    let hosts = &step.hosts;
+    let from = match hosts.others.is_empty() {
+        true => "a host that the layout no longer has".to_owned(),
+        false => step.other_hosts(),
+    };
+    let mut found = Vec::new();
+
+    let silent = joined(
+        hosts
+            .others
+            .iter()
+            .filter(|other| other.is_silent())
+            .map(|other| &other.node),
+    );
+    if !silent.is_empty() {
+        found.push(Risk::Failover.because(format!(
+            "{silent} does not answer, and may still run {name}. If that host is only cut off, its own \
+             clients keep writing to its copy until it is back, and then change to this one"
+        )));
+    }
+
+    // A first start that has failed leaves a host on the list without any data.
+    let has_data_there = hosts.others.is_empty()
+        || hosts.others.iter().any(|other| {
+            let mut answers = facts(planner).filter(|(host, _)| **host == other.node);
+            other.state.is_some()
+                || answers
+                    .next()
+                    .is_none_or(|(_, facts)| has_data_of(planner, name, facts))
+        });
+    if !is_filled(planner, name) {
+        found.extend(has_data_there.then(|| {
+            Risk::EmptyData.because(format!(
+                "the data of {name} is on {from}, and clients would get an empty copy here. Copy the data first"
+            ))
+        }));
+    } else if hosts.is_spare_here || planner.request.on_bridges.contains(name) {
+        found.push(Risk::OldData.because(format!(
+            "the copy of {name} here is not the one in use, so it lacks what clients have written on {from}. \
+             Copy the data first"
+        )));
+    }
+    found
+}
+
+/// A host that joins a project must have the file of one of its hosts.
+fn of_file(planner: &Planner<'_>, plan: &Plan<'_>, is_failover: bool) -> Option<Refusal> {
+    let layout = &planner.state.layout;
+    let sites = layout
+        .services
+        .values()
+        .flat_map(|service| service.listed());
+    let present: BTreeSet<&NodeName> = sites.map(|site| &site.node).collect();
+    let is_new = !present.contains(&layout.node)
+        && planner
+            .stated(plan)
+            .any(|(_, step)| step.decision.is_change());
+    if !is_new || present.is_empty() || planner.request.facts.is_none() {
+        return None;
+    }
+
+    // A host from before 0.8.0 has only the names and images.
+    let own = definitions(planner.model);
+    let difference = |host: &NodeName| Difference::between(&own, layout.files.get(host)?);
+    let answers = facts(planner).filter(|(host, _)| present.contains(host));
+    let answers: Vec<(&NodeName, bool)> = answers
+        .map(|(host, facts)| {
+            (
+                host,
+                facts
+                    .has_same_file
+                    .unwrap_or_else(|| difference(host).is_none()),
+            )
+        })
+        .collect();
+
+    let hosts = joined(present.iter().copied());
+    let text = match answers.first() {
+        _ if answers.iter().any(|(_, is_same)| *is_same) => return None,
+        Some((host, _)) => {
+            let what = difference(host)
+                .map_or("other variables, commands or ports".to_owned(), |found| {
+                    found.to_string()
+                });
+            format!("the project of this name on {hosts} has another file ({what})")
+        }
+        None if is_failover => return None,
+        None => format!(
+            "{hosts} does not answer, so it is unknown whether the project of this name there has the same file"
+        ),
+    };
+    Some(Risk::OtherFile.because(format!(
+        "{text}. Both would become one project, and use each other's data. To keep them apart, set \
+         another name by `name:` in the file, or by -p. For a new version, update the present hosts first"
+    )))
+}
+
+fn of_volumes(planner: &Planner<'_>, plan: &Plan<'_>) -> Vec<Refusal> {
+    let node = &planner.state.layout.node;
+    let hosts = |service: &str, is_after: bool| {
+        let name = service.to_owned();
+        let step = &plan.steps[&name];
+        let starts =
+            is_after && plan.here.contains(&&name) && !planner.request.creates_nothing(plan, &name);
+
+        let mut hosts: BTreeSet<NodeName> = step.hosts.names().cloned().collect();
+        if starts && step.decision == Decision::Moved {
+            hosts.clear();
+        } else if is_after && hosts.is_empty() && step.decision == Decision::Excluded {
+            hosts.extend(step.allowed.iter().flatten().next().cloned());
+        }
+        hosts.extend((starts || step.hosts.is_here).then(|| node.clone()));
+        hosts
+    };
+
+    let file = definitions(planner.model);
+    let known = split_volumes(&file, |service| hosts(service, false));
+    let mut split = split_volumes(&file, |service| hosts(service, true));
+    split.retain(|new| known.iter().all(|old| old.volume != new.volume));
+    split
+        .iter()
+        .map(|one| Risk::SplitVolume.because(one.to_string()))
+        .collect()
+}

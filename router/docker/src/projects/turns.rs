@@ -1,0 +1,97 @@
+//! Lets commands on several hosts take turns.
+//!
+//! It is the one-bit algorithm for mutual exclusion (Burns; Lamport, "The Mutual Exclusion Problem,
+//! Part II"). A host sets a flag by a record, and reads the others' flags only once all of them have
+//! its own. So of two hosts, at least one sees the other. Flags of hosts that don't answer are ignored.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+use weft_core::node::Command;
+use weft_host::error::ApiError;
+use weft_model::NodeId;
+use weft_model::compose::TurnRequest;
+use weft_model::objects::{Liveness, Turn};
+use weft_model::view::View;
+
+use crate::Driver;
+
+/// Returns the hosts that answer and have set their flag.
+fn flagged<'a>(view: &'a View, turn: &'a Turn) -> impl Iterator<Item = NodeId> {
+    let all = view.turns.iter().filter(move |(_, one)| one == turn);
+    let is_alive = |node: &NodeId| {
+        view.member(node)
+            .is_some_and(|m| m.liveness == Liveness::Alive)
+    };
+    all.map(|(node, _)| *node).filter(is_alive)
+}
+
+impl Driver {
+    /// Returns the reason if a host has not confirmed this host's records.
+    pub async fn change_turn(&self, request: TurnRequest) -> Result<Option<String>, ApiError> {
+        let TurnRequest { turn, pid, .. } = &request;
+        if !request.begins {
+            // The next host must have all changes before it sees that the flag is gone.
+            self.private.inspected().await;
+            self.announce_projects().await?;
+            let unconfirmed = self.confirm().await;
+            self.lower_flag(turn, *pid).await?;
+            return Ok(unconfirmed);
+        }
+
+        let limit = Duration::from_millis(request.limit_ms);
+        if let Ok(begun) = timeout(limit, self.wait_for_turn(turn, *pid)).await {
+            return begun;
+        }
+        self.lower_flag(turn, *pid).await?;
+        let text = "another command is still changing this project; repeat the command";
+        Err(ApiError::conflict(text))
+    }
+
+    async fn wait_for_turn(&self, turn: &Turn, pid: u32) -> Result<Option<String>, ApiError> {
+        let must_yield = |view: &View| flagged(view, turn).any(|node| node < view.me);
+        loop {
+            // The own flag is that of another command on this host.
+            self.wait_while(|view| flagged(view, turn).any(|node| node <= view.me))
+                .await;
+            let is_raised = self
+                .state
+                .change(|state| state.projects.raise_flag(turn, pid))?;
+            self.announce_projects().await?;
+            if !is_raised {
+                continue;
+            }
+
+            let unconfirmed = self.confirm().await;
+            if must_yield(&*self.core.current_view()?) {
+                self.lower_flag(turn, pid).await?;
+                continue;
+            }
+            self.wait_while(|view| flagged(view, turn).any(|node| node > view.me))
+                .await;
+            return Ok(unconfirmed);
+        }
+    }
+
+    async fn wait_while(&self, holds: impl Fn(&View) -> bool) {
+        let mut views = self.core.watch();
+        // Fails if the core has ended, which the next request reports.
+        drop(
+            views
+                .wait_for(|view| !view.as_deref().is_some_and(&holds))
+                .await,
+        );
+    }
+
+    async fn lower_flag(&self, turn: &Turn, pid: u32) -> Result<(), ApiError> {
+        self.state
+            .change(|state| state.projects.lower_flag(turn, pid));
+        self.announce_projects().await
+    }
+
+    /// Waits until all hosts that are up have this host's records. Returns the reason if not.
+    async fn confirm(&self) -> Option<String> {
+        let confirmed = self.core.command(Command::Confirm).await;
+        confirmed.err().map(|error| error.text)
+    }
+}
