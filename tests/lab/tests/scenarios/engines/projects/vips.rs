@@ -116,7 +116,9 @@ fn up_names_the_remedy_for_uneven_replicas_and_a_label_spreads_them() {
         )
     };
     let notes = |project: &Project, name: &str, services: &str| {
-        let out = project.run(&format!("NAME={name} weft compose up -d {services}"));
+        let out = project.run(&format!(
+            "NAME={name} weft compose --accept other-file up -d {services}"
+        ));
         assert!(out.is_ok(), "{out}");
         out.stderr.contains("set its deploy.endpoint_mode to vip")
     };
