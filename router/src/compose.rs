@@ -52,7 +52,8 @@ Runs Docker Compose 2 or later with the same arguments. Before `up`, `create`, `
 `docker compose` keeps the project on weft on this host.
 
 A service belongs to the host that first starts it, or that `deploy.placement` selects. `up` on
-other hosts uses it there. A service that you name always starts here, with this host's data.
+other hosts uses it there. Naming a service adds this host. A command that could split or lose
+data changes nothing, unless you accept that risk.
 
 `up`, `restart`, `stop` and `down` first drain a container that has another replica.
 

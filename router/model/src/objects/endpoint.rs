@@ -197,7 +197,7 @@ pub struct Endpoint {
     /// ([`AddressPlan::v6`](crate::AddressPlan::v6)).
     pub ip: Ipv4Addr,
     pub labels: EndpointLabels,
-    /// A copy of a Compose service that this host's clients [must not use](crate::homes). Only views
+    /// A copy of a Compose service that this host's clients [must not use](crate::placement). Only views
     /// have this mark, because it differs between hosts.
     #[serde(skip)]
     pub is_spare: bool,

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use serde_json::json;
+use weft_model::objects::CopyRole::{First, Replica, Requested, Spare};
+use weft_model::objects::CopyState::{Running, Stopped};
 use weft_model::objects::{
     CopyRole, CopyState, HomeEntry, HostPrefix, ProjectHomes, ServiceCopy, UsedGroup,
 };
@@ -205,71 +207,71 @@ fn no_record_outlasts_a_project() {
     assert_eq!(world.running("db"), [0, 0, 1]);
 }
 
+/// A host's copy with its role, state, group and rank, and the group of the host's clients.
+type Home = (Option<(CopyRole, CopyState, u32, u32)>, u32);
+/// Whether the service has data, the homes, and the hosts that each host's clients have.
+type Case = (bool, [Home; 3], [&'static [usize]; 3]);
+
+const HOMES: [Case; 6] = [
+    (
+        true,
+        [
+            (Some((First, Running, 7, 0)), 7),
+            (Some((Spare, Running, 9, 0)), 7),
+            (None, 7),
+        ],
+        [&[0]; 3],
+    ),
+    (
+        true,
+        [
+            (Some((First, Running, 7, 0)), 7),
+            (Some((Requested, Running, 7, 0)), 7),
+            (None, 7),
+        ],
+        [&[0, 1]; 3],
+    ),
+    (
+        true,
+        [
+            (Some((First, Stopped, 7, 0)), 7),
+            (Some((Requested, Running, 9, 1)), 9),
+            (None, 9),
+        ],
+        [&[1]; 3],
+    ),
+    (
+        true,
+        [
+            (Some((First, Running, 7, 0)), 7),
+            (Some((First, Running, 9, 0)), 9),
+            (None, 9),
+        ],
+        [&[0], &[1], &[1]],
+    ),
+    (
+        true,
+        [
+            (Some((Spare, Stopped, 7, 0)), 9),
+            (Some((Requested, Running, 9, 1)), 9),
+            (None, 7),
+        ],
+        [&[1]; 3],
+    ),
+    (
+        false,
+        [
+            (Some((First, Running, 7, 0)), 0),
+            (Some((Replica, Running, 9, 0)), 0),
+            (Some((Spare, Running, 3, 0)), 0),
+        ],
+        [&[0, 1, 2]; 3],
+    ),
+];
+
 #[test]
 fn the_same_copies_have_clients_before_and_after_homes_are_converted() {
-    use CopyRole::{First, Replica, Requested, Spare};
-    use CopyState::{Running, Stopped};
-
-    // For each host: its copy's role, state, group and rank, and the group of its clients.
-    type Home = (Option<(CopyRole, CopyState, u32, u32)>, u32);
-    let cases: [(bool, [Home; 3], [&[usize]; 3]); 6] = [
-        (
-            true,
-            [
-                (Some((First, Running, 7, 0)), 7),
-                (Some((Spare, Running, 9, 0)), 7),
-                (None, 7),
-            ],
-            [&[0]; 3],
-        ),
-        (
-            true,
-            [
-                (Some((First, Running, 7, 0)), 7),
-                (Some((Requested, Running, 7, 0)), 7),
-                (None, 7),
-            ],
-            [&[0, 1]; 3],
-        ),
-        (
-            true,
-            [
-                (Some((First, Stopped, 7, 0)), 7),
-                (Some((Requested, Running, 9, 1)), 9),
-                (None, 9),
-            ],
-            [&[1]; 3],
-        ),
-        (
-            true,
-            [
-                (Some((First, Running, 7, 0)), 7),
-                (Some((First, Running, 9, 0)), 9),
-                (None, 9),
-            ],
-            [&[0], &[1], &[1]],
-        ),
-        (
-            true,
-            [
-                (Some((Spare, Stopped, 7, 0)), 9),
-                (Some((Requested, Running, 9, 1)), 9),
-                (None, 7),
-            ],
-            [&[1]; 3],
-        ),
-        (
-            false,
-            [
-                (Some((First, Running, 7, 0)), 0),
-                (Some((Replica, Running, 9, 0)), 0),
-                (Some((Spare, Running, 3, 0)), 0),
-            ],
-            [&[0, 1, 2]; 3],
-        ),
-    ];
-
-    for (has_data, homes, expected) in cases {
+    for (has_data, homes, expected) in HOMES {
         let service = if has_data { "db" } else { "web" };
         let mut world = World::new(shop(), 3);
         world.is_converted = false;
