@@ -96,7 +96,10 @@ impl Layout {
             ];
             Vec::from_iter(all.into_iter().filter(|_| rng.random()))
         };
-        let firewalls = [Some(rules()).filter(|_| seed % 2 == 0), Some(rules())];
+        let firewalls = [
+            Some(rules()).filter(|_| seed.is_multiple_of(2)),
+            Some(rules()),
+        ];
         Self { apps, firewalls }
     }
 }
