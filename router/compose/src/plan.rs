@@ -98,7 +98,7 @@ pub struct Plan<'a> {
     pub placements: Vec<Placement>,
     /// The file as other hosts are to see it afterwards.
     pub file: Vec<ServiceDefinition>,
-    /// Those that the user has not accepted.
+    /// The refusals that the user has not accepted.
     pub refusals: Vec<Refusal>,
     pub notes: Vec<String>,
 }

@@ -38,7 +38,7 @@ pub enum Risk {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     pub risk: Risk,
-    /// What would happen, and what to do instead.
+    /// The consequence of the command, and an alternative to it.
     pub text: String,
 }
 
