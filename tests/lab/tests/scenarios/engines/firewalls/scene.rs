@@ -92,9 +92,20 @@ pub(super) fn compare(setup: &Setup<'_>) {
 
     h2.up(&[]);
     let _far = h2.serve_with("far", &["-p", "8082:80"]);
+    // For each new network, Docker deletes its jump to DOCKER-USER and inserts it again
+    // (`EnsureJumpRule` in libnetwork). Its own ports are open meanwhile too.
+    let jump = |flag| {
+        scene
+            .server
+            .sh(&format!("iptables {flag} FORWARD -j DOCKER-USER"))
+    };
+    let has_second_jump = jump("-C").is_ok() && jump("-I").is_ok();
     scene.stranger_stays_out_during("the installation", setup.closed_on_weft(), |scene| {
         scene.install_weft()
     });
+    if has_second_jump {
+        scene.server.sh("iptables -D FORWARD -j DOCKER-USER").ok();
+    }
     scene.follow_doctor();
     scene.check("at first");
     // iptables must understand weft's rules. After a reload by nft, it can refuse even Docker's.
