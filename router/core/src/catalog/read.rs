@@ -192,55 +192,53 @@ impl Catalog {
 
     /// The parts of Compose projects on these nodes.
     pub fn projects(&self, nodes: &BTreeSet<NodeId>) -> Vec<(NodeId, ProjectPart)> {
-        self.own_objects(Kind::PROJECT_PART)
-            .filter(|(writer, _)| nodes.contains(writer))
-            .filter_map(|(writer, object)| match object {
-                Object::ProjectPart(part) => Some((writer, part.clone())),
-                _ => None,
-            })
-            .collect()
+        self.written_by(nodes, Kind::PROJECT_PART, |object| match object {
+            Object::ProjectPart(one) => Some(one),
+            _ => None,
+        })
     }
 
     /// The homes of Compose projects on these nodes.
     pub fn homes(&self, nodes: &BTreeSet<NodeId>) -> Vec<(NodeId, ProjectHomes)> {
-        self.own_objects(Kind::PROJECT_HOMES)
-            .filter_map(|(writer, object)| match object {
-                Object::ProjectHomes(part) if nodes.contains(&writer) => {
-                    Some((writer, part.clone()))
-                }
-                _ => None,
-            })
-            .collect()
+        self.written_by(nodes, Kind::PROJECT_HOMES, |object| match object {
+            Object::ProjectHomes(one) => Some(one),
+            _ => None,
+        })
     }
 
     /// The files of Compose projects on these nodes.
     pub fn files(&self, nodes: &BTreeSet<NodeId>) -> Vec<(NodeId, ProjectFile)> {
-        self.own_objects(Kind::PROJECT_FILE)
-            .filter_map(|(writer, object)| match object {
-                Object::ProjectFile(part) if nodes.contains(&writer) => {
-                    Some((writer, part.clone()))
-                }
-                _ => None,
-            })
-            .collect()
+        self.written_by(nodes, Kind::PROJECT_FILE, |object| match object {
+            Object::ProjectFile(one) => Some(one),
+            _ => None,
+        })
     }
 
     /// The parts of these nodes in the layouts of Compose projects.
     pub fn placements(&self, nodes: &BTreeSet<NodeId>) -> Vec<(NodeId, Placement)> {
-        self.own_objects(Kind::PLACEMENT)
-            .filter_map(|(writer, object)| match object {
-                Object::Placement(one) if nodes.contains(&writer) => Some((writer, one.clone())),
-                _ => None,
-            })
-            .collect()
+        self.written_by(nodes, Kind::PLACEMENT, |object| match object {
+            Object::Placement(one) => Some(one),
+            _ => None,
+        })
     }
 
     pub fn turns(&self, nodes: &BTreeSet<NodeId>) -> Vec<(NodeId, Turn)> {
-        self.own_objects(Kind::TURN)
-            .filter_map(|(writer, object)| match object {
-                Object::Turn(turn) if nodes.contains(&writer) => Some((writer, turn.clone())),
-                _ => None,
-            })
+        self.written_by(nodes, Kind::TURN, |object| match object {
+            Object::Turn(one) => Some(one),
+            _ => None,
+        })
+    }
+
+    /// Returns these nodes' objects of one kind, each with its writer.
+    fn written_by<T: Clone>(
+        &self,
+        nodes: &BTreeSet<NodeId>,
+        kind: Kind,
+        content: fn(&Object) -> Option<&T>,
+    ) -> Vec<(NodeId, T)> {
+        self.own_objects(kind)
+            .filter(|(writer, _)| nodes.contains(writer))
+            .filter_map(|(writer, object)| Some((writer, content(object)?.clone())))
             .collect()
     }
 
