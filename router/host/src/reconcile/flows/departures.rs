@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use ipnet::IpNet;
 use weft_kernel::{TcpEnd, TcpLink};
 use weft_model::host::Tracked;
-use weft_model::objects::Endpoint;
+use weft_model::objects::{Endpoint, SERVICE_TAG_LABEL};
 use weft_model::owner::Via;
 use weft_model::view::View;
 
@@ -39,11 +39,11 @@ struct Subnet {
 }
 
 impl Departures {
-    /// Returns the endpoints that have ended, have stopped, or have another address now.
+    /// Returns the endpoints that have ended, have stopped, are spare, or have another address now.
     pub(super) fn between(before: &View, now: &View) -> Self {
         let remaining: BTreeMap<_, _> = now.known_endpoints().map(|e| ((e.id, e.ip), e)).collect();
         let has_ended = |old: &&Endpoint| match remaining.get(&(old.id, old.ip)) {
-            Some(new) => is_stopped(new) && !old.names.is_empty(),
+            Some(new) => (is_stopped(new) && !old.names.is_empty()) || is_replaced(old, new),
             None => true,
         };
 
@@ -113,6 +113,11 @@ fn lost_subnets(lan: &Endpoint, before: &View, now: &View) -> Vec<Subnet> {
     .collect()
 }
 
+/// A starting container is spare as soon as its service is known, but has had no clients.
+fn is_replaced(old: &Endpoint, new: &Endpoint) -> bool {
+    new.is_spare && !old.is_spare && old.labels.get(SERVICE_TAG_LABEL).is_some()
+}
+
 /// A stopped container keeps only its address.
 fn is_stopped(endpoint: &Endpoint) -> bool {
     endpoint.has_own_interface() && endpoint.is_blank()
@@ -162,7 +167,8 @@ impl Survivors {
         let mut notices = Notices::default();
         for Search { found, deleted, .. } in self.0.drain(..count) {
             // That includes a stopped container, because it runs again before its record says so.
-            let in_use: BTreeSet<Ipv4Addr> = view.known_endpoints().map(|e| e.ip).collect();
+            let in_use = view.known_endpoints().filter(|e| !e.is_spare);
+            let in_use: BTreeSet<Ipv4Addr> = in_use.map(|e| e.ip).collect();
             for (end, other) in found {
                 if !in_use.contains(&other) {
                     notices.reset.push(end);

@@ -8,8 +8,9 @@
 //! a host returns --> find the local ends --> probe
 //! ```
 //!
-//! An endpoint has ended when it leaves the view, changes its address, or is stopped
-//! (`departures.rs`). Each host then searches its own side for established TCP connections with
+//! An endpoint has ended when it leaves the view, changes its address, is stopped, or becomes a
+//! spare copy (`departures.rs`).
+//! Each host then searches its own side for established TCP connections with
 //! that address: in the sockets of its containers and of the host, and in connection tracking
 //! (`local_ends.rs`). So it needs nothing from the ended container, whose namespace may be gone.
 //! Endpoints that end during a search, or during the pause after it, share the next search. The
