@@ -66,13 +66,17 @@ impl<'a> Steps<'a> {
 /// Returns the services that Compose must be given to create the containers of `services`: these,
 /// and their dependencies among those `here`. Compose 2.26 takes a service for changed if the
 /// list of its dependencies differs from that of the last command.
+///
+/// Compose 5.5 always recreates a service that has a provider, so such a dependency is left out.
 pub fn selection<'a>(
     model: &'a Model,
     services: &[&'a String],
     here: &[&String],
 ) -> Vec<&'a String> {
     let mut selected = model.closure(services.iter().copied(), &|_| false);
-    selected.retain(|name| here.contains(name) || services.contains(name));
+    selected.retain(|name| {
+        services.contains(name) || (here.contains(name) && model.providers_of(&[name]).is_empty())
+    });
     selected
 }
 
