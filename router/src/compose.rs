@@ -4,15 +4,17 @@
 //! | file | content |
 //! |---|---|
 //! | `program.rs` | runs Compose |
-//! | `claim.rs` | agrees on the plan with the other hosts |
+//! | `layout.rs`, `turn.rs`, `versions.rs` | states the layout and the versions, in turn with other hosts |
 //! | `waiting.rs` | waits for services on other hosts |
 //! | `elsewhere.rs` | notes on containers that a command does not reach |
+//! | `directory.rs` | another directory with the project's name |
 //! | `exposure.rs` | notes on ports that open on public hosts |
 //! | `update.rs`, `replicas.rs`, `docker.rs` | drains and replaces running containers |
 //! | `rollback.rs` | restores the previous version after a failed update |
 //! | `vips.rs` | virtual IPs for `endpoint_mode: vip` |
 //! | `start.rs`, `orphans.rs`, `resume.rs`, `stop.rs`, `vacate.rs`, `release.rs`, `list.rs` | the commands |
 
+mod directory;
 mod docker;
 mod elsewhere;
 mod exposure;
@@ -29,6 +31,7 @@ mod stop;
 mod turn;
 mod update;
 mod vacate;
+mod versions;
 mod vips;
 mod waiting;
 
@@ -118,8 +121,11 @@ fn parse_timeout(text: &str) -> Result<Duration, TimeError> {
 pub(crate) fn run(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCode> {
     match run_verb(args, client) {
         Err(error) if error.is::<Deferred>() => {
-            eprintln!("weft: {error}");
-            Ok(error.downcast::<Deferred>()?.status().into())
+            let deferred = error.downcast::<Deferred>()?;
+            if matches!(deferred, Deferred::Needs(_)) {
+                eprintln!("weft: {deferred}");
+            }
+            Ok(deferred.status().into())
         }
         result => result.or_else(|error| Ok(error.downcast::<ComposeFailed>()?.0)),
     }
@@ -134,6 +140,9 @@ fn run_verb(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCode> {
         && let Some((project, state)) = elsewhere::report(&arguments, &compose, client)
     {
         let timeout = args.dependency_timeout;
+        if let Some(state) = &state {
+            elsewhere::check_reach(client, &project, &arguments, state)?;
+        }
         if let Some(state) = state
             && let Some(code) = stop::run(&project, &state, &arguments, &compose, client, timeout)?
         {

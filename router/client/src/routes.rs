@@ -12,8 +12,9 @@ use weft_inspect::flows::map::data::Map;
 use weft_inspect::hosts::HostStatus;
 use weft_model::Label;
 use weft_model::compose::{
-    EndingRequest, EngineState, FactsRequest, HoldRequest, LeaveRequest, Left, Moved, PlanRequest,
-    ProjectFacts, ProjectState, ProjectVips, Replica, Statement, TurnRequest, VacateRequest,
+    EndingRequest, EngineState, FactsRequest, HoldRequest, JobQuery, LeaveRequest, Left, Moved,
+    PlanRequest, ProjectFacts, ProjectState, ProjectVips, Replica, Statement, TurnRequest,
+    VacateRequest, VersionsRequest,
 };
 use weft_model::control::{
     CallRequest, FindRequest, PeerRow, Readiness, Status, TokenReply, TokenRequest, Warning,
@@ -36,7 +37,7 @@ use weft_model::objects::{
 use weft_model::ports::exceptions::{Exception, ExceptionRequest};
 use weft_model::ports::firewall::{FirewallQuery, Restrictions};
 use weft_model::ports::rows::PortList;
-use weft_model::ports::{Exposure, ExposureRequest};
+use weft_model::ports::{Exposure, ExposureRequest, TakenPort};
 use weft_model::tap::{Tap, TapRequest};
 
 use crate::route::{Delete, Empty, Get, Post, Put, Route};
@@ -104,6 +105,7 @@ routes! {
     PORTS: Get<PortList> = "/v1/ports";
     LOCAL_PORTS: Get<PortList> = "/v1/ports/local";
     EXPOSURE: Post<ExposureRequest, Vec<Exposure>> = "/v1/ports/exposure";
+    TAKEN_PORTS: Post<ExposureRequest, Vec<TakenPort>> = "/v1/ports/taken";
     RESTRICTIONS: Post<FirewallQuery, Restrictions> = "/v1/ports/restrictions";
     EXCEPTIONS: Get<Vec<Exception>> = "/v1/ports/exceptions";
     DECIDE_EXCEPTION: Post<ExceptionRequest, Vec<Exception>> = "/v1/ports/exceptions/decide";
@@ -147,6 +149,8 @@ routes! {
     COMPOSE_TURN: Post<TurnRequest, Option<String>> = "/v1/compose/turn";
     COMPOSE_LAYOUT: Post<Statement, ()> = "/v1/compose/layout";
     COMPOSE_FACTS: Post<FactsRequest, ProjectFacts> = "/v1/compose/facts";
+    COMPOSE_VERSIONS: Post<VersionsRequest, ()> = "/v1/compose/versions";
+    COMPOSE_JOB: Post<JobQuery, Option<Label>> = "/v1/compose/job";
     COMPOSE_VACATE: Post<VacateRequest, Vec<String>> = "/v1/compose/vacate";
     COMPOSE_HOLD: Post<HoldRequest, Moved> = "/v1/compose/hold";
     COMPOSE_RELEASE: Post<LeaveRequest, Left> = "/v1/compose/release";

@@ -341,7 +341,7 @@ impl Arguments {
         self.global_flags.values(&["--env-file"])
     }
 
-    pub(crate) fn project_directory(&self) -> Option<&str> {
+    pub fn project_directory(&self) -> Option<&str> {
         self.global_flags
             .values(&["--project-directory", "--workdir"])
             .last()

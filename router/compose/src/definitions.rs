@@ -1,14 +1,15 @@
 //! The facts about a file that hosts compare with each other. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::path::Path;
+use std::{fmt, io};
 
+use serde_json::{Value, json};
 use weft_model::digest::sha256;
 use weft_model::objects::ServiceDefinition;
 use weft_model::text::plain;
 
-use crate::model::{Model, Mount};
+use crate::model::{Model, Mount, Service};
 
 /// Most shared volumes of a service, and most bytes in the name of each, so that they fit a record.
 const MAX_SHARED: usize = 10;
@@ -36,28 +37,43 @@ pub(crate) fn definitions(model: &Model) -> Vec<ServiceDefinition> {
     all.collect()
 }
 
-/// Returns a hash of the settings that tell two environments apart. It leaves out paths, which differ
+/// Returns the settings that tell two environments apart. They leave out paths, which differ
 /// between hosts, and the keys that versions of Compose write differently.
+fn settings(service: &Service) -> Value {
+    let keys = ["image", "command", "entrypoint", "environment"].map(|key| &service.source[key]);
+    let ports = service.ports.iter();
+    let ports: Vec<_> = ports.map(|port| (&port.published, port.target)).collect();
+    json!([keys, ports])
+}
+
+/// Returns a hash of the settings of the services without a profile.
 pub fn digest(model: &Model) -> [u8; 32] {
     let always = model
         .services
         .iter()
-        .filter(|(_, service)| service.profiles.is_empty());
-    let settings = always.map(|(name, service)| {
-        let keys =
-            ["image", "command", "entrypoint", "environment"].map(|key| &service.source[key]);
-        let ports: Vec<_> = service
-            .ports
-            .iter()
-            .map(|port| (&port.published, port.target))
-            .collect();
-        (name, keys, ports)
-    });
-    sha256(
-        serde_json::json!(settings.collect::<Vec<_>>())
-            .to_string()
-            .as_bytes(),
-    )
+        .filter(|(_, one)| one.profiles.is_empty());
+    let all: Vec<_> = always.map(|(name, one)| (name, settings(one))).collect();
+    sha256(json!(all).to_string().as_bytes())
+}
+
+/// Returns a hash of one service's settings, and of the files of its secrets and configs. A job's
+/// files don't count, because the hosts that await it may lack them.
+pub fn service_digest(
+    model: &Model,
+    name: &str,
+    read: impl Fn(&Path) -> io::Result<Vec<u8>>,
+) -> io::Result<[u8; 32]> {
+    let service = &model.services[name];
+    let mut files = Vec::new();
+    for path in model
+        .files_of(name)
+        .into_iter()
+        .filter(|_| !model.is_job(name))
+    {
+        files.push(sha256(&read(path)?));
+    }
+    let all = json!([settings(service), service.labels, files]);
+    Ok(sha256(all.to_string().as_bytes()))
 }
 
 fn short_hash(text: &str) -> [u8; 4] {

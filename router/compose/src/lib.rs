@@ -11,6 +11,7 @@
 //! | `dependencies.rs`, `verdict.rs` | which services on other hosts to wait for, and until when |
 //! | `replicas.rs`, `start_first.rs` | which containers to drain, and whether a new one may run beside the old one |
 //! | `stages.rs`, `steps.rs`, `watch.rs` | the order of an update, and whether a new container works |
+//! | `versions.rs` | which hosts and jobs have an earlier version |
 //! | `rollback.rs` | which versions to restore after a failed update |
 //! | `state.rs`, `rows.rs`, `warning.rs` | a project's services on all hosts |
 
@@ -46,6 +47,7 @@ pub mod steps;
 pub mod storage;
 mod templates;
 pub mod verdict;
+pub mod versions;
 mod volumes;
 pub mod warning;
 pub mod watch;

@@ -275,6 +275,26 @@ impl Model {
         needs.any(|dependency| dependency.condition == Condition::Completed)
     }
 
+    /// Returns the name of a service's image. Compose names a built one after the service.
+    pub fn image_of(&self, name: &str) -> String {
+        let image = self.services[name].source["image"].as_str();
+        image.map_or_else(|| format!("{}-{name}", self.name), str::to_owned)
+    }
+
+    /// Whether a service or another one builds its image.
+    pub fn has_built_image(&self, name: &str) -> bool {
+        let mut built = self.services.iter().filter(|(_, one)| one.is_built());
+        built.any(|(other, _)| self.have_same_source(name, other))
+    }
+
+    /// Whether the images of two services come from the same name or the same `build`.
+    pub fn have_same_source(&self, one: &str, other: &str) -> bool {
+        ["image", "build"].iter().any(|key| {
+            let own = &self.services[one].source[key];
+            !own.is_null() && *own == self.services[other].source[key]
+        })
+    }
+
     /// Sorts services by the length of their longest chain of dependencies. Hosts that start their
     /// services in this order never wait for each other in a circle.
     pub fn sort_by_depth(&self, names: &mut [&String]) {
@@ -388,6 +408,10 @@ impl Service {
         let fixed = ["always", "never", "build", "missing", "if_not_present"];
         let policy = self.source["pull_policy"].as_str();
         policy.is_some_and(|policy| !fixed.contains(&policy))
+    }
+
+    pub fn is_built(&self) -> bool {
+        !self.source["build"].is_null()
     }
 
     pub fn is_in_host_network(&self) -> bool {

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_model::NodeName;
 use weft_model::compose::{ProjectFacts, ProjectState};
 use weft_model::objects::{Data, Placement, ServiceDefinition, ServiceState};
+use weft_model::ports::TakenPort;
 
 use crate::arguments::StartKind;
 use crate::constraints::{allowed_hosts, is_global, names_host, replicas};
@@ -45,6 +46,10 @@ pub struct Request<'a> {
     pub leftovers: BTreeSet<&'a String>,
     /// Sources of the file's mounts that have files on this host.
     pub filled: BTreeSet<String>,
+    /// The ports of each service that lead to other applications on this host.
+    pub taken_ports: BTreeMap<&'a String, Vec<TakenPort>>,
+    /// The project's containers here are from this directory, which has other variables.
+    pub other_directory: Option<String>,
     /// The number of hosts on which the same command runs next.
     pub later_hosts: usize,
     /// `None` until the other hosts are asked. Only a plan that changes the layout needs them.
@@ -431,6 +436,7 @@ impl<'a> Planner<'a> {
                     .into_iter()
                     .take(Placement::MAX_STORAGE)
                     .collect(),
+                version: layout.own().and_then(|own| own.version.clone()),
                 ..stated
             };
 

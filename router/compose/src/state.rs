@@ -5,16 +5,13 @@ use std::collections::BTreeMap;
 use weft_model::compose::{ContainerRow, ProjectLayout, ProjectState, ServiceOnHost};
 use weft_model::objects::{CopyState, ProjectHomes};
 use weft_model::objects::{
-    Endpoint, Level, Liveness, Placement, ProjectPart, SERVICE_TAG_LABEL, ServiceState, query_name,
+    Endpoint, Liveness, Placement, ProjectPart, SERVICE_TAG_LABEL, ServiceState, query_name,
     service_tag,
 };
-use weft_model::placement::{Layout, Layouts};
+use weft_model::placement::{Layout, Layouts, PLACEMENTS};
 use weft_model::text::plain;
 use weft_model::view::{View, node_name};
 use weft_model::{Label, NodeId};
-
-/// The level from which hosts have placements instead of homes.
-const PLACEMENTS: Level = Level(8);
 
 /// Returns the records with which this host follows all layouts, or `None` while it must keep its
 /// homes. `parts` are its own.

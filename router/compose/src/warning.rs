@@ -5,11 +5,14 @@ mod of_view;
 use std::fmt::{self, Display};
 
 use serde::Serialize;
+use weft_model::compose::ProjectState;
 use weft_model::control::SubjectKind;
 use weft_model::shell::{ShellCommand, shown};
+use weft_model::text::plain;
 use weft_model::warning::{Class, Classified};
 use weft_model::{NodeName, command};
 
+use crate::versions::outdated;
 use crate::volumes::SplitVolume;
 pub use of_view::of_view;
 
@@ -35,6 +38,14 @@ pub enum ProjectWarning {
     },
     /// The host with the data of a service was removed from the cluster.
     HomeLost { project: String, service: String },
+    /// Running containers have an earlier version than those on the host `latest`.
+    ReplicaOutdated {
+        project: String,
+        service: String,
+        nodes: Vec<NodeName>,
+        latest: NodeName,
+        has_same_settings: bool,
+    },
     VolumeSplit {
         project: String,
         #[serde(flatten)]
@@ -68,11 +79,27 @@ pub fn paused_text(service: &str, hosts: &str) -> String {
     )
 }
 
+impl ProjectWarning {
+    /// Returns the warning about a service that runs in several versions.
+    pub fn of_versions(project: &str, service: &str, state: &ProjectState) -> Option<Self> {
+        let found = outdated(state, service)?;
+        Some(Self::ReplicaOutdated {
+            project: project.to_owned(),
+            service: plain(service.to_owned()),
+            nodes: found.nodes,
+            latest: found.latest,
+            has_same_settings: found.has_same_settings,
+        })
+    }
+}
+
 impl Classified for ProjectWarning {
     fn class(&self) -> Class {
         match self {
             Self::HomeLost { project, .. } => Class::ERROR.about(SubjectKind::Project, project),
-            Self::SecondCopy { project, .. } | Self::VolumeSplit { project, .. } => {
+            Self::SecondCopy { project, .. }
+            | Self::ReplicaOutdated { project, .. }
+            | Self::VolumeSplit { project, .. } => {
                 Class::WARNING.about(SubjectKind::Project, project)
             }
             Self::CopyStopped { project, .. } => Class::NOTE.about(SubjectKind::Project, project),
@@ -123,8 +150,8 @@ impl Display for ProjectWarning {
                 } else {
                     write!(
                         f,
-                        "a spare copy on {}, which no client uses; the layout has {homes}. To give the \
-                         spare clients, run there: {up}. To remove it: {remove}",
+                        "a spare copy on {}, which no client uses; the layout has {homes}. To remove the \
+                         spare, run there: {remove}. To use it instead, stop the service, and then run there: {up}",
                         joined(spare)
                     )
                 }
@@ -149,6 +176,26 @@ impl Display for ProjectWarning {
                 project = shown(project),
                 up = starting(service)
             ),
+            Self::ReplicaOutdated {
+                project,
+                service,
+                nodes,
+                latest,
+                has_same_settings,
+            } => {
+                let (what, remedy) = match has_same_settings {
+                    true => ("an older image", "pull or load that image there"),
+                    false => ("an earlier version", "bring the files there up to date"),
+                };
+                write!(
+                    f,
+                    "service {} of project {} runs {what} on {} than on {latest}; {remedy}, and \
+                     then run there: weft compose up -d",
+                    shown(service),
+                    shown(project),
+                    joined(nodes)
+                )
+            }
             Self::VolumeSplit { project, split } => {
                 write!(f, "in project {}, {split}", shown(project))
             }

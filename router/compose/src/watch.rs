@@ -10,6 +10,8 @@ use weft_model::compose::Replica;
 use crate::model::Service;
 use crate::replicas::lack;
 
+/// Label with the directory of a container's project.
+pub const DIRECTORY_LABEL: &str = "com.docker.compose.project.working_dir";
 /// Swarm's default for `monitor`.
 const DEFAULT_MONITOR: Duration = Duration::from_secs(5);
 
@@ -93,10 +95,7 @@ impl Container {
     }
 
     pub fn project_directory(&self) -> &str {
-        let label = self
-            .config
-            .labels
-            .get("com.docker.compose.project.working_dir");
+        let label = self.config.labels.get(DIRECTORY_LABEL);
         label.map_or(".", String::as_str)
     }
 

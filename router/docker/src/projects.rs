@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `announce.rs`, `parts.rs` | tells the other hosts which services this host has |
 //! | `layout.rs`, `turns.rs`, `facts.rs` | stores the layout that a command states, in turn, and asks other hosts about a project |
+//! | `versions.rs`, `matching.rs` | stores the versions that a command has started, and compares them with those of other hosts |
 //! | `hold.rs` | keeps a project's networks on weft, or takes them back to bridges |
 //! | `release.rs` | decides which networks go back to bridges |
 //! | `blocks.rs` | addresses for a project's networks and containers |
@@ -15,12 +16,14 @@ mod blocks;
 mod facts;
 mod hold;
 mod layout;
+mod matching;
 mod moving;
 mod order;
 mod parts;
 mod release;
 mod snapshot;
 mod turns;
+mod versions;
 
 use weft_compose::state::project_state;
 use weft_host::error::ApiError;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::objects::{
     HostPrefix, NetworkView, Placement, ServiceDefinition, ServiceSpec, ServiceState, Span,
-    StorageId, Turn, compose_network,
+    StorageId, Turn, Version, compose_network,
 };
 use crate::placement::Layouts;
 use crate::{AddressPlan, Label, NetworkName};
@@ -39,9 +39,53 @@ pub struct HeldProject {
     /// Hash of the last command's file. It covers passwords, so it never leaves the host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub digest: Option<[u8; 32]>,
+    /// The result of the last successful `up -d`, by service.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub versions: BTreeMap<String, HeldVersion>,
     /// The project is back on bridges, except for networks that other containers use too.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_released: bool,
+}
+
+/// The version of a service here, or of a job that this host has awaited.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldVersion {
+    pub version: Version,
+    /// Hash of the settings. It covers passwords, so it never leaves the host.
+    pub digest: [u8; 32],
+    /// Compose's labels for the settings and the image of the containers that have this version.
+    pub labels: Option<String>,
+}
+
+/// A service as the file of a command defines it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Wanted {
+    /// As in [`HeldVersion::digest`].
+    pub digest: [u8; 32],
+    /// The file builds its image.
+    pub is_built: bool,
+}
+
+/// Request to store the versions that a command has started.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct VersionsRequest {
+    pub project: String,
+    pub services: BTreeMap<String, Wanted>,
+    /// The user has accepted that this host's file differs from those of the others.
+    pub has_own_file: bool,
+}
+
+/// Asks on which other host a job has last run with an earlier version than this host's.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct JobQuery {
+    pub project: String,
+    pub job: String,
+    pub wanted: Wanted,
+    /// A service here with the job's `image` or `build`, and the name of its image.
+    pub twin: Option<(String, String)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -180,6 +180,13 @@ pub enum Question {
         /// The asking host's digest of the file, multiplied by a secret number.
         blinded: [u8; 32],
     },
+    /// Whether that host has the same settings of a Compose service. It needs level 8.
+    Settings {
+        project: String,
+        service: String,
+        /// As in [`Self::Project`].
+        blinded: [u8; 32],
+    },
     /// Current traffic of that host's containers, for the map. The host measures it for a while
     /// after each question. The answer is the next few items of its report.
     Map {

@@ -34,6 +34,7 @@ mod space;
 mod spelling;
 mod sweep;
 mod theft;
+mod version;
 mod write_error;
 
 use serde::de::DeserializeOwned;
@@ -68,6 +69,7 @@ pub use space::*;
 pub use spelling::Spelling;
 pub use sweep::Sweep;
 pub use theft::*;
+pub use version::{Image, Settings, Version};
 pub use write_error::WriteError;
 
 use crate::wire;

@@ -13,12 +13,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::objects::{
-    Data, HostList, HostPrefix, ListRole, Liveness, Placement, SERVICE_TAG_LABEL,
+    Data, HostList, HostPrefix, Level, ListRole, Liveness, Placement, SERVICE_TAG_LABEL,
     ServiceDefinition, service_tag,
 };
 use crate::view::View;
 use crate::{NodeId, NodeName};
 pub use statements::Remains;
+
+/// The level from which hosts have placements instead of homes.
+pub const PLACEMENTS: Level = Level(8);
 
 /// The layouts of a project's services, by service.
 pub type Layouts = BTreeMap<String, Layout>;
@@ -204,6 +207,17 @@ impl View {
     pub fn layouts_of(&self, project: &str) -> Layouts {
         let mut selected = self.layouts(|name| name == project);
         selected.remove(project).unwrap_or_default()
+    }
+
+    /// Whether all hosts of a project have left it, and one has deleted it by `weft compose down -v`.
+    /// Only that command removes a host's file.
+    pub fn has_ended(&self, project: &str) -> bool {
+        let parts: Vec<_> = self.parts_of(project).collect();
+        let files = self.files_of(project);
+        self.level >= PLACEMENTS
+            && parts.iter().all(|(_, part)| part.services.is_empty())
+            && parts.iter().any(|(node, _)| !files.contains_key(node))
+            && !self.layouts_of(project).values().any(Layout::exists)
     }
 
     pub fn files_of(&self, project: &str) -> ProjectFiles {

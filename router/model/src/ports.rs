@@ -29,7 +29,7 @@ mod table;
 pub use admission::{Rejection, admit, in_use, newcomer};
 pub use assign::assign;
 pub use claims::{Claim, Claimant, claims};
-pub use exposure::{Exposure, ExposureRequest, exposures};
+pub use exposure::{Exposure, ExposureRequest, TakenPort, exposures};
 pub use facts::{HostFacts, forbidden};
 pub use starts::Starts;
 pub use table::{PortTable, Refusal, Refused, published_at};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
-use weft_compose::watch::Container;
+use weft_compose::watch::{Container, DIRECTORY_LABEL};
 use weft_model::objects::{COMPOSE_SERVICE_LABEL, ONE_OFF_LABEL, PROJECT_LABEL};
 
 /// Number of lines that are shown from the log of a container that has failed.
@@ -32,6 +32,19 @@ pub(super) fn containers(project: &str, service: &str) -> Result<Vec<String>> {
     let mut words = vec!["ps", "--all", "--quiet", "--no-trunc"];
     words.extend(filters.iter().map(String::as_str));
     Ok(output(&words)?.lines().map(str::to_owned).collect())
+}
+
+/// Returns the directory from which each container of a project was created.
+pub(super) fn project_directories(project: &str) -> Result<Vec<String>> {
+    let filter = format!("--filter=label={PROJECT_LABEL}={project}");
+    let format = format!("--format={{{{.Label \"{DIRECTORY_LABEL}\"}}}}");
+    let listed = output(&["ps", "--all", &filter, &format])?;
+    let known = listed.lines().filter(|line| !line.is_empty());
+    Ok(known.map(str::to_owned).collect())
+}
+
+pub(super) fn has_image(name: &str) -> bool {
+    output(&["image", "inspect", "--format={{.Id}}", "--", name]).is_ok()
 }
 
 pub(super) fn inspect(ids: &[String]) -> Result<Vec<Container>> {

@@ -1,8 +1,9 @@
 //! Says what a command leaves undone, because the containers are on other hosts.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use anyhow::{Result, ensure};
 use weft_client::{Client, routes};
 use weft_compose::arguments::Arguments;
 use weft_compose::model::{Condition, Model, Port};
@@ -13,11 +14,16 @@ use weft_model::compose::ProjectState;
 use weft_model::objects::ServiceState;
 use weft_model::text::plain;
 
-use super::list::project_name;
+use super::docker;
+use super::list::{project_name, project_state};
 use super::program::{Compose, is_pipe};
+use super::waiting::POLL_INTERVAL;
+use crate::remote::{LATER_HOSTS_VARIABLE, ROLLOUT_VARIABLE};
 
 /// The commands must also work while the daemon is down or hangs.
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long this host may take to learn of a container that another one has stopped.
+const GOSSIP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Prints the notes for a command that acts on existing containers. Returns the name of the
 /// project if it is known, and its state if the daemon answers.
@@ -68,6 +74,50 @@ pub(super) fn report(
     Some((project, Some(state)))
 }
 
+/// Fails if a command is to change the state of containers that are only on other hosts.
+pub(super) fn check_reach(
+    client: &Client,
+    project: &str,
+    arguments: &Arguments,
+    state: &ProjectState,
+) -> Result<()> {
+    let mut names = missed(project, arguments, state);
+    // With `--on`, another host may do that. Only after `stop` can the last host see that none has.
+    if std::env::var_os(ROLLOUT_VARIABLE).is_some() {
+        let is_last = std::env::var(LATER_HOSTS_VARIABLE).is_ok_and(|count| count == "0");
+        if !is_last || arguments.command[0] != "stop" || arguments.operands.is_empty() {
+            return Ok(());
+        }
+        let deadline = Instant::now() + GOSSIP_TIMEOUT;
+        while !names.is_empty() && Instant::now() < deadline {
+            std::thread::sleep(POLL_INTERVAL);
+            names = missed(project, arguments, &project_state(client, project)?);
+        }
+    }
+
+    ensure!(
+        names.is_empty(),
+        "nothing was changed on this host, because it has no container of {}",
+        names.join(", ")
+    );
+    Ok(())
+}
+
+fn missed(project: &str, arguments: &Arguments, state: &ProjectState) -> Vec<String> {
+    let would_change = |state: ServiceState| match arguments.command[0].to_str() {
+        Some("stop" | "kill" | "pause") => state.is_running() || state == ServiceState::Unknown,
+        Some("start") => !state.is_running() && state != ServiceState::Removed,
+        Some("unpause") => state == ServiceState::Paused,
+        Some("restart") => state != ServiceState::Removed,
+        _ => false,
+    };
+    let mut missed = absent(arguments, state);
+    missed.retain(|name| rows_of(state, name).any(|row| would_change(row.state)));
+    // The state lacks containers on bridges, and those that were just created.
+    missed.retain(|name| docker::containers(project, name).is_ok_and(|ids| ids.is_empty()));
+    missed.into_iter().cloned().map(plain).collect()
+}
+
 /// Says what a command that stops containers means for copies that have served beside another one.
 fn of_second_copies(arguments: &Arguments, state: &ProjectState) -> Vec<String> {
     let named = &arguments.operands;
@@ -102,16 +152,20 @@ fn other_hosts(state: &ProjectState, service: &str) -> Option<String> {
     (!hosts.is_empty()).then(|| hosts.join(" and "))
 }
 
-fn unaffected(arguments: &Arguments, state: &ProjectState) -> Vec<String> {
+/// Returns the services that a command is meant for, and that have no container here.
+fn absent<'a>(arguments: &'a Arguments, state: &'a ProjectState) -> BTreeSet<&'a String> {
     let mut services: BTreeSet<&String> = arguments.operands.iter().collect();
     // Without names, the user means this host's part of the project, if it has one.
     let all = state.services.iter().map(|row| &row.service);
     if services.is_empty() && !all.clone().any(|name| is_here(state, name)) {
         services.extend(all);
     }
+    services.retain(|name| !is_here(state, name));
+    services
+}
 
-    let absent = services.into_iter().filter(|name| !is_here(state, name));
-    let notes = absent.filter_map(|name| {
+fn unaffected(arguments: &Arguments, state: &ProjectState) -> Vec<String> {
+    let notes = absent(arguments, state).into_iter().filter_map(|name| {
         let hosts = other_hosts(state, name)?;
         // The user may be clearing leftovers here. There, the command would delete live data.
         if matches!(arguments.command[0].to_str(), Some("down" | "rm")) {

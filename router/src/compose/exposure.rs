@@ -1,5 +1,5 @@
-//! Notes on ports that are about to open on other hosts with a public address, or that firewalls
-//! close.
+//! Finds ports that are about to open on other hosts with a public address, that firewalls close,
+//! or that other applications have.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use weft_model::objects::{
     Application, ContainerPorts, Published, Span, read_container_ports, write_container_ports,
 };
 use weft_model::ports::firewall::{FirewallQuery, Restriction};
-use weft_model::ports::{Exposure, ExposureRequest};
+use weft_model::ports::{Exposure, ExposureRequest, TakenPort};
 
 use crate::closed_ports;
 
@@ -41,13 +41,39 @@ pub(super) fn notes(
         return Ok(notes);
     }
 
-    let request = ExposureRequest {
-        project: model.name.clone(),
-        names: Label::near(name).into_iter().collect(),
-        ports: write_container_ports(&ports),
-    };
+    let request = request(model, name, &ports);
     notes.extend(in_words(name, &client.post(&routes::EXPOSURE, &request)?));
     Ok(notes)
+}
+
+fn request(model: &Model, name: &str, ports: &[ContainerPorts]) -> ExposureRequest {
+    ExposureRequest {
+        project: model.name.clone(),
+        names: Label::near(name).into_iter().collect(),
+        ports: write_container_ports(ports),
+    }
+}
+
+/// Returns the ports of a service that lead to other applications on this host.
+pub(super) fn taken(
+    client: &Client,
+    model: &Model,
+    engine: &EngineState,
+    name: &str,
+) -> Result<Vec<TakenPort>, ClientError> {
+    // The engine selects a free port of a range.
+    let mut service = model.services[name].clone();
+    service.ports.retain(|port| {
+        port.published
+            .as_ref()
+            .is_some_and(|text| !text.contains('-'))
+    });
+    let mut ports = published(model, engine, &service).concat();
+    ports.retain(|ports| ports.port != RANDOM_PORT);
+    if ports.is_empty() {
+        return Ok(Vec::new());
+    }
+    client.post(&routes::TAKEN_PORTS, &request(model, name, &ports))
 }
 
 /// Refuses to move services whose ports are open on their bridges only because Docker bypasses the

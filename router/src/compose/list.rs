@@ -8,6 +8,7 @@ use anyhow::{Result, bail};
 use weft_client::{Client, routes};
 use weft_compose::arguments::Arguments;
 use weft_compose::rows::{all_rows, rows_of};
+use weft_compose::versions::outdated;
 use weft_model::compose::{ProjectState, ServiceOnHost};
 use weft_model::objects::ContainerPorts;
 
@@ -79,11 +80,13 @@ pub(super) fn ps(
     Ok(Some(ExitCode::SUCCESS))
 }
 
-/// Says why this host's clients don't use a copy.
+/// Says whether a copy is outdated, or why this host's clients don't use it.
 fn remark(state: &ProjectState, row: &ServiceOnHost) -> &'static str {
     let layout = state.layout.services.get(&row.service).into_iter();
     let mut rivals = layout.flat_map(|layout| layout.rivals());
-    if !row.spare {
+    if outdated(state, &row.service).is_some_and(|found| found.nodes.contains(&row.node)) {
+        ", outdated"
+    } else if !row.spare {
         ""
     } else if rivals.any(|one| one.node == row.node) {
         ", for other clients"

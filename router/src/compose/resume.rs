@@ -61,6 +61,7 @@ pub(super) fn resume(
         client,
         project: &model.name,
         timeout: args.dependency_timeout,
+        versions: None,
     };
     for name in services {
         if here(name).is_some_and(|row| row.state.is_running()) {

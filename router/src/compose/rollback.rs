@@ -19,6 +19,13 @@ use crate::remote::{
     MAY_DEFER_VARIABLE, ROLLBACK_STATUS, ROLLBACK_VARIABLE, ROLLOUT_VARIABLE, STAGE_VARIABLE,
 };
 
+/// Set for the command that restores a version. Its file names the image by id, and so looks new.
+const RESTORING_VARIABLE: &str = "WEFT_RESTORING";
+
+pub(super) fn is_restoring() -> bool {
+    std::env::var_os(RESTORING_VARIABLE).is_some()
+}
+
 /// Runs a detached `up`. If it fails, restores the services that ask for that.
 pub(super) fn guard(
     arguments: &Arguments,
@@ -41,7 +48,9 @@ pub(super) fn guard(
     }
 
     let mut versions = read(&model.name)?;
-    for name in versions.begin(&rollout, &containers(&model.name, &services)?) {
+    let before = containers(&model.name, &services)?;
+    let unknown = versions.begin(&rollout, &before);
+    for name in unknown.iter().filter(|_| !is_restoring()) {
         eprintln!(
             "weft: note: this update of {name} can't be rolled back, because weft has not stored \
              the version that runs"
@@ -133,6 +142,7 @@ fn restore(project: &str, services: &[String], rollout: &str) -> Result<()> {
         command.args(["--project-directory", &version.directory]);
         command.args(["up", "--detach", "--no-deps", name]);
         command.arg(format!("--scale={name}={}", version.containers.len()));
+        command.env(RESTORING_VARIABLE, "1");
         for variable in [
             MAY_DEFER_VARIABLE,
             ROLLBACK_VARIABLE,
@@ -151,6 +161,7 @@ fn restore(project: &str, services: &[String], rollout: &str) -> Result<()> {
                 "can't restore the previous version of {name}; repair the file, and repeat the command"
             );
         }
+        eprintln!("weft: {name} runs its previous version again on this host");
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ use weft_compose::dependencies::{awaited, awaited_at_end};
 use weft_compose::findings::Findings;
 use weft_compose::model::Model;
 use weft_compose::override_file;
-use weft_compose::plan::{Plan, Request};
+use weft_compose::plan::{Plan, Request, Risk};
 use weft_compose::rows::rows_of;
 use weft_compose::services::examine;
 use weft_compose::storage::filled_sources;
@@ -25,12 +25,14 @@ use weft_model::compose::{
 };
 
 use super::ComposeArgs;
+use super::directory;
 use super::elsewhere::{missed_restarts, unreachable_dependencies};
 use super::exposure;
 use super::layout::Settler;
 use super::orphans;
 use super::program::Compose;
 use super::update::{Prepared, Update};
+use super::versions::Versions;
 use super::vips;
 use super::waiting::{Waiter, whereabouts};
 use crate::remote::LATER_HOSTS_VARIABLE;
@@ -50,6 +52,8 @@ struct Start<'a> {
     compose: &'a Compose,
     client: &'a Client,
     model: &'a Model,
+    /// The user has accepted `other-file`.
+    has_own_file: bool,
 }
 
 pub(super) fn start(
@@ -121,6 +125,8 @@ pub(super) fn start(
         on_bridges: BTreeSet::new(),
         leftovers: BTreeSet::new(),
         filled: BTreeSet::new(),
+        taken_ports: BTreeMap::new(),
+        other_directory: None,
         later_hosts: std::env::var(LATER_HOSTS_VARIABLE)
             .ok()
             .and_then(|text| text.parse().ok())
@@ -137,6 +143,7 @@ pub(super) fn start(
         compose,
         client,
         model: &model,
+        has_own_file: false,
     };
     start.run(request)
 }
@@ -156,6 +163,8 @@ impl<'a> Start<'a> {
         let running = self.services_of(moved.values().copied().filter(|owner| !owner.is_stopped));
         request.on_bridges = &self.services_of(moved.values().copied()) | &disconnected;
         request.leftovers = &request.on_bridges - &running;
+        request.other_directory =
+            directory::with_other_variables(&self.model.name, self.arguments)?;
         request.filled = filled_sources(self.model, &engine.volumes);
 
         // Containers that move must be able to start on weft too.
@@ -179,6 +188,8 @@ impl<'a> Start<'a> {
                 name,
                 exposure::notes(self.client, self.model, &engine, name)?,
             );
+            let taken = exposure::taken(self.client, self.model, &engine, name)?;
+            request.taken_ports.insert(name, taken);
         }
 
         let (plan, state) = self.settler().settle(&mut request)?;
@@ -210,7 +221,11 @@ impl<'a> Start<'a> {
         let mut counts: Vec<(&String, usize)> = counts.collect();
         counts.retain(|(name, count)| *count != self.arguments.wanted_count(self.model, name));
         let arguments = &self.arguments.with_scales(&counts);
-        let scaled = Start { arguments, ..*self };
+        let scaled = Start {
+            arguments,
+            has_own_file: request.accepted.contains(&Risk::OtherFile),
+            ..*self
+        };
 
         let all = match request.with_dependencies {
             true => &candidates,
@@ -232,6 +247,13 @@ impl<'a> Start<'a> {
             model: self.model,
             here: plan.lasting(),
             timeout: self.wait_timeout().unwrap_or(self.args.dependency_timeout),
+            versions: Versions {
+                client: self.client,
+                model: self.model,
+                here: plan.lasting(),
+                awaits_jobs: !self.arguments.has(&["--no-deps", "--no-recreate"]),
+                has_own_file: self.has_own_file,
+            },
         }
     }
 
@@ -401,10 +423,13 @@ impl<'a> Start<'a> {
         }
         let mut earliest = None;
         if waits {
+            let update = self.update(plan);
+            update.get_images_of_twins()?;
             let waiter = Waiter {
                 client: self.client,
                 project: &self.model.name,
                 timeout: self.args.dependency_timeout,
+                versions: Some(&update.versions),
             };
 
             let wait_before = |group: &[&String]| {
@@ -413,7 +438,7 @@ impl<'a> Start<'a> {
                 waiter.wait(awaited)
             };
 
-            let first = self.first(request, plan, state, &last);
+            let first = self.first(request, plan, state, &last)?;
             for name in &first {
                 wait_before(&[name])?;
                 let mut prepared = self.update(plan).prepare(&[name], &[])?;
@@ -467,6 +492,7 @@ impl<'a> Start<'a> {
             client: self.client,
             project: &self.model.name,
             timeout: timeout.unwrap_or(self.args.dependency_timeout),
+            versions: None,
         };
         // Compose has used a part of `--wait-timeout`.
         let since = timeout.map_or_else(Instant::now, |_| began);
@@ -504,10 +530,14 @@ impl<'a> Start<'a> {
         plan: &Plan<'a>,
         state: &ProjectState,
         services: &[&'a String],
-    ) -> Vec<&'a String> {
+    ) -> Result<Vec<&'a String>> {
         // While this host waits, the other hosts may be waiting too.
-        let mut awaited = awaited(self.model, services).into_iter();
-        let must_wait = awaited.any(|(name, wanted)| verdict(state, name, wanted) != Verdict::Met);
+        let versions = self.update(plan).versions;
+        let mut must_wait = false;
+        for (name, wanted) in awaited(self.model, services) {
+            must_wait |= verdict(state, name, wanted) != Verdict::Met
+                || versions.host_of_old_run(name)?.is_some();
+        }
         let needed = if must_wait {
             plan.needed_elsewhere(self.model)
         } else {
@@ -525,7 +555,7 @@ impl<'a> Start<'a> {
             // Without a service, the user's command would start all.
             first.pop();
         }
-        first
+        Ok(first)
     }
 
     /// Returns the user's command for exactly these services.

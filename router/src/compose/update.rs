@@ -29,7 +29,9 @@ use weft_model::objects::Turn;
 use super::docker;
 use super::program::Compose;
 use super::replicas::{Replicas, is_awaited};
+use super::rollback::is_restoring;
 use super::turn::OwnTurn;
+use super::versions::Versions;
 use files::with_outdated_files;
 use steps::Executor;
 
@@ -52,6 +54,7 @@ pub(super) struct Update<'a> {
     pub(super) here: Vec<&'a String>,
     /// How long a container may take until it serves.
     pub(super) timeout: Duration,
+    pub(super) versions: Versions<'a>,
 }
 
 /// The work that is done before the user's command.
@@ -286,14 +289,51 @@ impl<'a> Update<'a> {
 
         let builds_all = self.arguments.has(&["--build"]);
         let built = names.filter(|name| {
-            !self.model.services[*name].source["build"].is_null()
-                && (builds_all || has_policy(name, "build"))
+            self.model.services[*name].is_built() && (builds_all || has_policy(name, "build"))
         });
         let built: Vec<&str> = built.collect();
         if !built.is_empty() && !self.arguments.has(&["--no-build"]) {
             self.run(&[&["build"], &built[..]].concat())?;
         }
         Ok(builds_all)
+    }
+
+    /// Gets the images by which the command tells whether other hosts' jobs are outdated.
+    pub(super) fn get_images_of_twins(&self) -> Result<()> {
+        let twins = self.versions.twins();
+        if twins.is_empty() {
+            return Ok(());
+        }
+        let replicas = Replicas::read(self.client, &self.model.name, self.arguments, self.timeout)?;
+        self.get_images(&twins, &replicas.before)?;
+
+        for name in twins {
+            let service = &self.model.services[name];
+            let flag = self.arguments.values(&["--pull"]).last();
+            let may_pull = flag.or(service.source["pull_policy"].as_str()) != Some("never");
+            if docker::has_image(&self.model.image_of(name)) {
+                continue;
+            }
+            if service.is_built() && !self.arguments.has(&["--no-build"]) {
+                self.run(&["build", name])?;
+            } else if may_pull {
+                self.run(&["pull", "--ignore-pull-failures", name])?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the command brings the containers up to date, and then ends.
+    fn has_versions(&self) -> bool {
+        let is_inert = self.arguments.is_dry_run() || self.arguments.has(&["--no-recreate"]);
+        self.starts() && self.is_detached() && !is_inert && !is_restoring()
+    }
+
+    fn state_versions(&self, services: &[&String]) -> Result<()> {
+        match self.has_versions() {
+            true => self.versions.state(services),
+            false => Ok(()),
+        }
     }
 
     /// Returns the flags and operands with which `up` treats these services as the command does.
@@ -398,13 +438,16 @@ impl<'a> Update<'a> {
             }
             prepared.replicas.announce()?;
         }
+        if failure.is_none() {
+            self.state_versions(&self.here)?;
+        }
         Ok(failure)
     }
 
     /// Ends with the user's command.
     pub(super) fn finish(&self, prepared: &Prepared<'_>, words: &[OsString]) -> Result<ExitCode> {
         // The end of a turn tells the other hosts of the new containers.
-        if self.awaits_replicas() || !prepared.turns.is_empty() {
+        if self.has_versions() || self.awaits_replicas() || !prepared.turns.is_empty() {
             return Ok(self
                 .run_command(prepared, words)?
                 .unwrap_or(ExitCode::SUCCESS));
@@ -429,8 +472,12 @@ impl<'a> Update<'a> {
 
     fn is_watched(&self, name: &str) -> bool {
         let service = &self.model.services[name];
-        let is_wanted =
-            is_awaited() || stated_monitor(service).is_some() || rollback::is_requested(service);
+        // Compose waits for a job only if it starts a dependent here.
+        let is_needed_job = self.model.is_job(name) && self.arguments.operands.is_empty();
+        let is_wanted = is_needed_job
+            || is_awaited()
+            || stated_monitor(service).is_some()
+            || rollback::is_requested(service);
         is_wanted && self.starts() && self.is_detached() && !self.arguments.is_dry_run()
     }
 

@@ -13,11 +13,14 @@ use weft_model::command;
 use weft_model::compose::ProjectState;
 
 use super::list::project_state;
-use crate::remote::{DEFERRED_STATUS, MAY_DEFER_VARIABLE, NEXT_STAGE_STATUS};
+use super::versions::Versions;
+use crate::remote::{DEFERRED_STATUS, MAY_DEFER_VARIABLE, NEXT_STAGE_STATUS, ROLLOUT_VARIABLE};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval for repeating what the command waits for.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
+const OLD_RUN_HINT: &str =
+    "; give both hosts the same files and image, and run there: weft compose up -d";
 
 /// Describes where a service is and in which state, such as `db on h1 (starting)`.
 pub(super) fn whereabouts(state: &ProjectState, service: &str) -> String {
@@ -67,6 +70,8 @@ pub(super) struct Waiter<'a> {
     pub(super) client: &'a Client,
     pub(super) project: &'a str,
     pub(super) timeout: Duration,
+    /// The versions that jobs must have run with, if the command creates containers.
+    pub(super) versions: Option<&'a Versions<'a>>,
 }
 
 impl Waiter<'_> {
@@ -99,14 +104,26 @@ impl Waiter<'_> {
     ) -> Result<()> {
         let mut reported: BTreeMap<&String, (String, Instant)> = BTreeMap::new();
         while !awaited.is_empty() {
-            let state = project_state(self.client, self.project)?;
             for (service, dependency) in awaited.clone() {
-                let text = format!(
-                    "{} to {}",
-                    whereabouts(&state, service),
-                    goal_text(dependency.goal)
-                );
-                let cause = match verdict(&state, service, dependency) {
+                // A job gets its version when it starts, so its state is read afterwards.
+                let old_run = self.versions.map(|all| all.host_of_old_run(service));
+                let old_run = old_run.transpose()?.flatten();
+                let state = project_state(self.client, self.project)?;
+                let (text, verdict) = match &old_run {
+                    Some(host) => (
+                        format!("{service} on {host} to run with this host's version"),
+                        Verdict::Pending,
+                    ),
+                    None => (
+                        format!(
+                            "{} to {}",
+                            whereabouts(&state, service),
+                            goal_text(dependency.goal)
+                        ),
+                        verdict(&state, service, dependency),
+                    ),
+                };
+                let cause = match verdict {
                     Verdict::Met => {
                         awaited.remove(service);
                         continue;
@@ -114,7 +131,22 @@ impl Waiter<'_> {
                     verdict if may_defer() && needs_command(&state, service, verdict) => {
                         return Err(Deferred::Needs(text).into());
                     }
+                    Verdict::Failed
+                        if dependency.required && dependency.goal == Goal::Completed =>
+                    {
+                        bail!(
+                            "the job {} has failed; to see why, run there: {}",
+                            whereabouts(&state, service),
+                            command!("weft compose logs").operand(service)
+                        )
+                    }
                     Verdict::Failed => format!("can't wait for {text}, because it has failed"),
+                    // `--on` has run the jobs of its hosts before.
+                    Verdict::Pending
+                        if old_run.is_some() && std::env::var_os(ROLLOUT_VARIABLE).is_some() =>
+                    {
+                        format!("can't wait for {text}")
+                    }
                     Verdict::Pending if start.elapsed() >= self.timeout => {
                         format!(
                             "waited {} for {text}",
@@ -126,13 +158,20 @@ impl Waiter<'_> {
                         if last.is_none_or(|(old, at)| {
                             *old != text || at.elapsed() >= PROGRESS_INTERVAL
                         }) {
-                            eprintln!("weft: waiting for {text}");
+                            let hint = old_run.as_ref().map_or("", |_| OLD_RUN_HINT);
+                            eprintln!("weft: waiting for {text}{hint}");
                             reported.insert(service, (text, Instant::now()));
                         }
                         continue;
                     }
                 };
 
+                if dependency.required && old_run.is_some() {
+                    bail!(
+                        "{cause}{OLD_RUN_HINT}. If the hosts are meant to differ: \
+                         weft compose --accept other-file ..."
+                    );
+                }
                 if dependency.required {
                     bail!("{cause}; {}", advice(service));
                 }

@@ -42,7 +42,7 @@ pub(crate) const DEFERRED_STATUS: u8 = 75;
 pub(crate) const STAGE_VARIABLE: &str = "WEFT_STAGE";
 /// The command is to run again with the next stage, once all hosts have finished this one.
 pub(crate) const NEXT_STAGE_STATUS: u8 = 76;
-/// A random number that all runs of one command share.
+/// A random number that all runs of one command on several hosts share.
 pub(crate) const ROLLOUT_VARIABLE: &str = "WEFT_ROLLOUT";
 /// The command has failed, and the hosts that it has changed are to undo that.
 pub(crate) const ROLLBACK_STATUS: u8 = 77;
@@ -157,14 +157,14 @@ pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
         visited.retain(|other| *other != host);
         visited.push(host);
         let mut switches: Vec<String> = awaits.iter().cloned().collect();
+        let later = request.hosts.len() - visited.len();
+        switches.extend([rollout.clone(), format!("{LATER_HOSTS_VARIABLE}={later}")]);
         switches.extend(may_defer.then(|| format!("{MAY_DEFER_VARIABLE}=1")));
-        if request.can_defer {
-            let later = format!(
-                "{LATER_HOSTS_VARIABLE}={}",
-                request.hosts.len() - visited.len()
-            );
-            switches.extend([format!("{STAGE_VARIABLE}={stage}"), later, rollout.clone()]);
-        }
+        switches.extend(
+            request
+                .can_defer
+                .then(|| format!("{STAGE_VARIABLE}={stage}")),
+        );
         let result = run_on(host, request, &replay, switches);
         status = result.as_ref().map_or(1, status_of);
         if may_defer && status == DEFERRED_STATUS {

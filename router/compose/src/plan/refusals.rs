@@ -7,6 +7,8 @@ use clap::ValueEnum;
 use weft_model::NodeName;
 use weft_model::compose::HostFacts;
 use weft_model::objects::{Data, REPLICATED_LABEL, ServiceState};
+use weft_model::ports::TakenPort;
+use weft_model::shell::shown;
 
 use super::{Decision, Plan, Planner, Step};
 use crate::definitions::{Difference, definitions};
@@ -31,8 +33,12 @@ pub enum Risk {
     FreshStart,
     /// This host joins the project with another file or other variables
     OtherFile,
+    /// A directory with other variables takes over the project on this host
+    OtherDirectory,
     /// Services that share a volume run on different hosts
     SplitVolume,
+    /// A published port of this host changes to another application
+    TakenPort,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,7 +81,9 @@ pub(super) fn find(planner: &Planner<'_>, plan: &Plan<'_>) -> Vec<Refusal> {
 
     let is_failover = found.iter().any(|one| one.risk == Risk::Failover);
     found.extend(of_file(planner, plan, is_failover));
+    found.extend(planner.request.other_directory.as_deref().map(of_directory));
     found.extend(of_volumes(planner, plan));
+    found.extend(of_ports(planner, plan));
     found
 }
 
@@ -236,6 +244,33 @@ fn of_file(planner: &Planner<'_>, plan: &Plan<'_>, is_failover: bool) -> Option<
         "{text}. Both would become one project, and use each other's data. To keep them apart, set \
          another name by `name:` in the file, or by -p. For a new version, update the present hosts first"
     )))
+}
+
+fn of_directory(directory: &str) -> Refusal {
+    Risk::OtherDirectory.because(format!(
+        "this host runs the project of this name from {}, which has another .env. The command would \
+         replace its containers, and use its data. To keep both, set another name by `name:` in the \
+         file, or by -p",
+        shown(directory)
+    ))
+}
+
+/// A container that comes from a bridge has its ports already.
+fn of_ports(planner: &Planner<'_>, plan: &Plan<'_>) -> Vec<Refusal> {
+    let request = planner.request;
+    let mut starting = plan.lasting();
+    starting.retain(|name| plan.steps[name].count > 0 && !request.on_bridges.contains(name));
+
+    let mut found = Vec::new();
+    for name in starting {
+        for TakenPort { ports, holder } in request.taken_ports.get(name).into_iter().flatten() {
+            found.push(Risk::TakenPort.because(format!(
+                "port {ports} of this host leads to {holder}, and its clients here would get {name} \
+                 instead. Give {name} another port"
+            )));
+        }
+    }
+    found
 }
 
 fn of_volumes(planner: &Planner<'_>, plan: &Plan<'_>) -> Vec<Refusal> {

@@ -67,6 +67,8 @@ pub(super) fn up<'a>(model: &'a Model, named: &str) -> Request<'a> {
         on_bridges: BTreeSet::new(),
         leftovers: BTreeSet::new(),
         filled: BTreeSet::new(),
+        taken_ports: BTreeMap::new(),
+        other_directory: None,
         later_hosts: 0,
         facts: None,
         accepted: BTreeSet::new(),

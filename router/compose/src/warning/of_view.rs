@@ -27,6 +27,7 @@ pub fn of_view(view: &View) -> Vec<ProjectWarning> {
         let services: BTreeSet<&String> = rows.chain(state.layout.services.keys()).collect();
         for service in services {
             warnings.extend(of_service(&project, service, &state));
+            warnings.extend(ProjectWarning::of_versions(&project, service, &state));
         }
         warnings.extend(of_volumes(&project, &state));
     }

@@ -91,6 +91,17 @@ impl Daemon {
                     .facts_for_member(&project, &volumes, blinded)
                     .await?)
             }
+            Question::Settings {
+                project,
+                service,
+                blinded,
+            } => {
+                let _slot = SLOTS.acquire().await?;
+                let driver = self.docker_driver();
+                Ok(driver
+                    .settings_for_member(&project, &service, blinded)
+                    .await?)
+            }
             Question::Status { skip } => {
                 let _slot = SLOTS.acquire().await?;
                 let own = self.status().await.map_err(|error| error.0)?;

@@ -188,6 +188,9 @@ fn of_services(table: Table) -> Table {
         .json(&routes::EXPOSURE, |daemon, request| async move {
             Ok(request.answer(&*daemon.core.current_view()?))
         })
+        .json(&routes::TAKEN_PORTS, |daemon, request| async move {
+            Ok(request.taken(&*daemon.core.current_view()?))
+        })
         .json(&routes::RESTRICTIONS, |daemon, query| async move {
             daemon.publisher().restrictions(query).await
         })
@@ -365,6 +368,12 @@ fn of_compose(table: Table) -> Table {
         })
         .json(&routes::COMPOSE_LAYOUT, |daemon, request| {
             to_the_end(async move { daemon.docker_driver().state_layout(request).await })
+        })
+        .json(&routes::COMPOSE_VERSIONS, |daemon, request| {
+            to_the_end(async move { daemon.docker_driver().state_versions(request).await })
+        })
+        .json(&routes::COMPOSE_JOB, |daemon, query| async move {
+            daemon.docker_driver().host_of_old_run(query).await
         })
         .json(&routes::COMPOSE_TURN, |daemon, request| {
             to_the_end(async move { daemon.docker_driver().change_turn(request).await })

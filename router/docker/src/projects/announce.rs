@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tracing::warn;
@@ -10,14 +11,16 @@ use weft_compose::state::{following, present_homes};
 use weft_core::node::Command;
 use weft_core::store::Batch;
 use weft_host::containers::private_names::Listing;
+use weft_host::engine::summary::Summary;
 use weft_host::error::ApiError;
 use weft_host::system::process::is_running;
 use weft_model::NodeId;
 use weft_model::compose::{HeldProject, PlanRequest};
-use weft_model::objects::{Announcement, Object, ProjectPart, ServiceState};
+use weft_model::objects::{Announcement, ListRole, Object, Placement, ProjectPart, ServiceState};
 use weft_model::view::View;
 
 use super::parts::{data_of, names_in_cluster, parts};
+use super::versions::present_version;
 use crate::Driver;
 
 /// Pause between two passes, so that a burst of changes causes only one more.
@@ -120,7 +123,7 @@ impl Driver {
                 None => with_unknown_states(own_parts(&view)),
             };
 
-            let mut records = layout_records(&view, &parts, projects.held());
+            let mut records = layout_records(&view, &parts, projects.held(), containers.as_deref());
             records.extend(parts.into_iter().map(Announcement::Project));
             records.extend(
                 projects
@@ -253,12 +256,16 @@ fn layout_records(
     view: &View,
     parts: &[ProjectPart],
     held: &BTreeMap<String, HeldProject>,
+    containers: Option<&[Arc<Summary>]>,
 ) -> Vec<Announcement> {
+    let with_version = |mut placement: Placement| {
+        if let Some(containers) = containers.filter(|_| placement.role == ListRole::Listed) {
+            placement.version = present_version(&placement, held, containers);
+        }
+        Announcement::Placement(placement)
+    };
     let mut records: Vec<Announcement> = match following(view, parts) {
-        Some(placements) => placements
-            .into_iter()
-            .map(Announcement::Placement)
-            .collect(),
+        Some(placements) => placements.into_iter().map(with_version).collect(),
         None => present_homes(view, parts)
             .into_iter()
             .map(Announcement::Homes)

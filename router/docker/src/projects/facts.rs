@@ -1,69 +1,25 @@
 //! Asks the other hosts what their engines have of a Compose project, and answers that question.
-//!
-//! A file can have passwords, so hosts compare their digests without showing them (Meadows, "A More
-//! Efficient Cryptographic Matchmaking Protocol", 1986). Each multiplies a point for its digest by
-//! a secret number, and the products with both numbers are equal only for equal digests.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use curve25519_dalek::ristretto::CompressedRistretto;
-use curve25519_dalek::{RistrettoPoint, Scalar};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use weft_host::error::ApiError;
 use weft_model::compose::{FactsRequest, HostFacts, ProjectFacts};
 use weft_model::diagnostics::Question;
-use weft_model::digest::sha256;
 use weft_model::objects::{Liveness, StorageId};
 
+use super::matching::{self, Point, Products, Secret};
 use crate::Driver;
 use crate::state::is_in_cluster;
 
-/// Each question tests one guess of a file, so a host answers few of them.
-const COMPARISON_INTERVAL: Duration = Duration::from_millis(100);
-static COMPARING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 /// Keeps an answer in one message.
 const MAX_SERVICES: usize = 12;
-
-type Point = [u8; 32];
 
 #[derive(Serialize, Deserialize)]
 struct Answer {
     facts: HostFacts,
-    /// The question's point, and that of the own digest, each multiplied by one secret number.
-    products: Option<[Point; 2]>,
-}
-
-struct Secret(Scalar);
-
-impl Secret {
-    fn new() -> Self {
-        Self(Scalar::from_bytes_mod_order(rand::random()))
-    }
-
-    fn blind(&self, digest: &[u8; 32]) -> Point {
-        let halves = [*digest, sha256(digest)];
-        let point =
-            RistrettoPoint::from_uniform_bytes(&std::array::from_fn(|at| halves[at / 32][at % 32]));
-        (point * self.0).compress().0
-    }
-
-    fn times(&self, point: Point) -> Option<Point> {
-        Some(
-            (CompressedRistretto(point).decompress()? * self.0)
-                .compress()
-                .0,
-        )
-    }
-
-    fn answer(&self, blinded: Point, digest: &[u8; 32]) -> Option<[Point; 2]> {
-        Some([self.times(blinded)?, self.blind(digest)])
-    }
-
-    fn is_same(&self, [product, other]: [Point; 2]) -> bool {
-        self.times(other) == Some(product)
-    }
+    products: Option<Products>,
 }
 
 impl Driver {
@@ -139,9 +95,7 @@ impl Driver {
             .filter(|own| !own.is_released)
             .and_then(|own| own.digest)
         {
-            let _one_at_a_time = COMPARING.lock().await;
-            tokio::time::sleep(COMPARISON_INTERVAL).await;
-            products = Secret::new().answer(blinded, &digest);
+            products = matching::answer(blinded, &digest).await;
         }
 
         let facts = HostFacts {
@@ -150,22 +104,5 @@ impl Driver {
             has_same_file: None,
         };
         serde_json::to_vec(&Answer { facts, products })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_equal_digests_match_and_no_message_repeats() {
-        for (other, expected) in [([1; 32], true), ([2; 32], false)] {
-            let asking = Secret::new();
-            let blinded = asking.blind(&[1; 32]);
-            let [first, second] = [(); 2].map(|()| Secret::new().answer(blinded, &other).unwrap());
-            assert_eq!(asking.is_same(first), expected);
-            assert_ne!(first, second);
-            assert_ne!(blinded, Secret::new().blind(&[1; 32]));
-        }
     }
 }

@@ -220,6 +220,7 @@ impl Driver {
         project.links = before.links;
         project.local_ports = before.local_ports;
         project.data = before.data;
+        project.versions = before.versions;
         for network in &before.networks {
             if project
                 .networks

@@ -7,8 +7,8 @@ use weft_compose::leaving::{self, Departure};
 use weft_compose::state::project_state;
 use weft_core::node::Command;
 use weft_host::error::ApiError;
-use weft_model::compose::{Statement, TurnRequest, VacateRequest};
-use weft_model::objects::{Announcement, Placement, ProjectFile, Turn};
+use weft_model::compose::{Statement, VacateRequest};
+use weft_model::objects::{Announcement, Placement, ProjectFile, ServiceDefinition};
 
 use super::announce::own;
 use crate::Driver;
@@ -16,8 +16,6 @@ use crate::inspected::Listed;
 
 /// How long the engine's events can lag behind its list of containers.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Other commands keep the layout's turn only while they plan.
-const TURN_LIMIT_MS: u64 = 20_000;
 
 impl Driver {
     pub async fn state_layout(&self, statement: Statement) -> Result<(), ApiError> {
@@ -28,13 +26,16 @@ impl Driver {
         } = statement;
         self.listed_engine().await?;
         self.store_placements(placements).await?;
+        self.store_file(&project, &file).await
+    }
 
+    async fn store_file(&self, project: &str, file: &[ServiceDefinition]) -> Result<(), ApiError> {
         let _one_at_a_time = self.state.announcing.lock().await;
         let view = self.core.current_view()?;
         let present: Vec<ProjectFile> = own(&view, &view.files)
             .filter(|part| part.project == project)
             .collect();
-        let mut wanted = ProjectFile::split(&project, &file);
+        let mut wanted = ProjectFile::split(project, file);
         // They belong to homes that are not converted yet.
         for (part, old) in wanted.iter_mut().zip(&present) {
             part.traits.clone_from(&old.traits);
@@ -64,8 +65,13 @@ impl Driver {
             false => Departure::Containers,
         };
         let is_meant = |name: &str| request.services.is_empty() || request.services.contains(name);
-        self.leave_layout(&request.project, departure, is_meant)
-            .await
+        let kept = self
+            .leave_layout(&request.project, departure, is_meant)
+            .await?;
+        if request.with_data && request.services.is_empty() && kept.is_empty() {
+            self.store_file(&request.project, &[]).await?;
+        }
+        Ok(kept)
     }
 
     pub(super) async fn leave_layout(
@@ -75,26 +81,13 @@ impl Driver {
         is_meant: impl Fn(&str) -> bool,
     ) -> Result<Vec<String>, ApiError> {
         // Two hosts that leave at once would each leave the service to the other.
-        let turn = |begins| TurnRequest {
-            turn: Turn {
-                project: project.to_owned(),
-                service: None,
-            },
-            pid: std::process::id(),
-            begins,
-            limit_ms: TURN_LIMIT_MS,
-        };
-        self.change_turn(turn(true)).await?;
-        let stored = async {
+        self.in_turn(project, async {
             let state = project_state(&*self.core.current_view()?, project, true);
             let left = leaving::leave(project, &state, departure, is_meant, rand::random());
-            self.store_placements(left.placements)
-                .await
-                .map(|()| left.kept)
-        };
-        let kept = stored.await;
-        self.change_turn(turn(false)).await?;
-        kept
+            self.store_placements(left.placements).await?;
+            Ok(left.kept)
+        })
+        .await
     }
 
     /// Waits until the daemon knows of all containers that the engine has removed.

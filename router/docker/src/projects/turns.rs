@@ -16,6 +16,9 @@ use weft_model::view::View;
 
 use crate::Driver;
 
+/// Other commands keep the layout's turn only while they plan.
+const LAYOUT_LIMIT_MS: u64 = 20_000;
+
 /// Returns the hosts that answer and have set their flag.
 fn flagged<'a>(view: &'a View, turn: &'a Turn) -> impl Iterator<Item = NodeId> {
     let all = view.turns.iter().filter(move |(_, one)| one == turn);
@@ -33,19 +36,41 @@ impl Driver {
         if !request.begins {
             // The next host must have all changes before it sees that the flag is gone.
             self.private.inspected().await;
-            self.announce_projects().await?;
+            let announced = self.announce_projects().await;
             let unconfirmed = self.confirm().await;
             self.lower_flag(turn, *pid).await?;
-            return Ok(unconfirmed);
+            return announced.map(|()| unconfirmed);
         }
 
         let limit = Duration::from_millis(request.limit_ms);
-        if let Ok(begun) = timeout(limit, self.wait_for_turn(turn, *pid)).await {
-            return begun;
-        }
-        self.lower_flag(turn, *pid).await?;
         let text = "another command is still changing this project; repeat the command";
-        Err(ApiError::conflict(text))
+        let begun = timeout(limit, self.wait_for_turn(turn, *pid)).await;
+        let begun = begun.unwrap_or_else(|_| Err(ApiError::conflict(text)));
+        if begun.is_err() {
+            self.lower_flag(turn, *pid).await?;
+        }
+        begun
+    }
+
+    /// Does the daemon's own work on a project's layout in this host's turn.
+    pub(super) async fn in_turn<T>(
+        &self,
+        project: &str,
+        work: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, ApiError> {
+        let turn = |begins| TurnRequest {
+            turn: Turn {
+                project: project.to_owned(),
+                service: None,
+            },
+            pid: std::process::id(),
+            begins,
+            limit_ms: LAYOUT_LIMIT_MS,
+        };
+        self.change_turn(turn(true)).await?;
+        let result = work.await;
+        self.change_turn(turn(false)).await?;
+        result
     }
 
     async fn wait_for_turn(&self, turn: &Turn, pid: u32) -> Result<Option<String>, ApiError> {

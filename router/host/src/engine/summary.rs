@@ -14,7 +14,7 @@ use weft_model::objects::{
 /// Label with a service's dependencies, such as `db:service_healthy:false,cache:service_started:true`.
 pub const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
 /// Label with a hash of the service's settings.
-const CONFIG_HASH_LABEL: &str = "com.docker.compose.config-hash";
+pub const CONFIG_HASH_LABEL: &str = "com.docker.compose.config-hash";
 const COMPOSE_VERSION_LABEL: &str = "com.docker.compose.version";
 /// Length of the shortened id that engines add to a container's names.
 pub const SHORT_ID: usize = 12;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::home::{HostPrefix, StorageId};
+use super::version::Version;
 use crate::digest::sha256;
 
 /// One host's part in the layout of a service (kind 140). It needs level 8.
@@ -19,6 +20,8 @@ pub struct Placement {
     pub count: Option<Count>,
     /// The volumes and directories of the host's copy, by which a renamed service is recognized.
     pub storage: BTreeSet<StorageId>,
+    /// `None` unless `weft compose up -d` has started the host's containers.
+    pub version: Option<Version>,
 }
 
 /// A list of hosts. Each host says in its own record whether it is on the list.
@@ -98,9 +101,25 @@ fn hashed(name: &str) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::objects::Object;
     use crate::objects::project::MAX_PART;
+    use crate::objects::{Image, Object, Settings};
     use crate::wire;
+
+    fn version(number: u32, hashes: usize) -> Option<Version> {
+        Some(Version {
+            settings: Settings {
+                number,
+                id: number - 1,
+                lineage: number - 2,
+            },
+            image: Some(Image {
+                hashes: (1..).take(hashes).map(|byte| [byte; 8]).collect(),
+                created: 1_800_000_000,
+                since: 1_800_000_001,
+                is_shared: true,
+            }),
+        })
+    }
 
     #[test]
     fn the_encodings_are_stable() {
@@ -119,6 +138,7 @@ mod tests {
                 replicas: Some(2),
             }),
             storage: [StorageId::of_volume("shop_data")].into(),
+            version: version(3, 1),
         };
         let turn = Turn {
             project: "shop".to_owned(),
@@ -157,6 +177,7 @@ mod tests {
                 .take(Placement::MAX_STORAGE)
                 .map(|n| StorageId::of_volume(&n.to_string()))
                 .collect(),
+            version: version(u32::MAX, Image::MAX_HASHES),
             ..Placement::default()
         };
         assert!(wire::encode(&placement).len() <= MAX_PART);

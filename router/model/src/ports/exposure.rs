@@ -1,12 +1,12 @@
-//! Predicts where the internet can reach the ports of a new container, by a trial assignment.
+//! Predicts where the internet can reach the ports of a new container, and from whom it takes them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
 use super::claims::claims_beside;
-use super::{HostFacts, assign, newcomer};
+use super::{HostFacts, assign, newcomer, predicted};
 use crate::Label;
 use crate::objects::{Endpoint, PROJECT_LABEL, PUBLISH_LABEL, Span, service_of_container};
 use crate::public::is_public;
@@ -23,11 +23,52 @@ pub struct ExposureRequest {
 }
 
 impl ExposureRequest {
-    pub fn answer(self, view: &View) -> Vec<Exposure> {
-        let labels = [(PROJECT_LABEL, self.project), (PUBLISH_LABEL, self.ports)];
-        let labels = labels.map(|(key, value)| (key.to_owned(), value));
-        exposures(view, &newcomer(view, Some(&self.names), labels.into()))
+    fn container(&self, view: &View) -> Endpoint {
+        let labels = [(PROJECT_LABEL, &self.project), (PUBLISH_LABEL, &self.ports)];
+        let labels = labels.map(|(key, value)| (key.to_owned(), value.clone()));
+        newcomer(view, Some(&self.names), labels.into())
     }
+
+    pub fn answer(&self, view: &View) -> Vec<Exposure> {
+        exposures(view, &self.container(view))
+    }
+
+    /// Returns the ports that lead to another application on this host, and that the project does
+    /// not publish here yet. A port at one address does not count
+    /// against one at all addresses, because that is how users divide a port.
+    pub fn taken(&self, view: &View) -> Vec<TakenPort> {
+        let container = self.container(view);
+        let table = predicted(view, view.me);
+        let running = view
+            .own_endpoints()
+            .filter(|e| e.project() == Some(&self.project));
+        let present: Vec<_> = running.flat_map(Endpoint::published_ports).collect();
+
+        let taken = table.served().filter_map(|(place, claim)| {
+            let mut wanted = container.published_ports().iter();
+            let own = wanted.find(|own| {
+                own.addr == claim.place.addr && own.span().meets(&place.span()).is_some()
+            })?;
+            // A container that keeps restarting has no names, and may be the project's own.
+            let mut holders = claim.by.containers().iter();
+            let is_other = present.iter().all(|old| old.span() != own.span())
+                && !claim.by.service.selects(&container)
+                && holders.any(|one| one.is_described() && one.project() != Some(&self.project));
+            is_other.then(|| TakenPort {
+                ports: own.span(),
+                holder: claim.by.title(),
+            })
+        });
+        let sorted: BTreeSet<TakenPort> = taken.collect();
+        sorted.into_iter().collect()
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TakenPort {
+    pub ports: Span,
+    /// The application that has them, such as `shop/web`.
+    pub holder: String,
 }
 
 /// Ports that a container would open on another host with a public address.

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use super::Starts;
 use crate::layout::{ESP_UDP_PORT, VXLAN_PORT};
-use crate::objects::{ClosedAt, ClosedPorts, Obstacle, PortReservation, Span};
+use crate::objects::{Application, ClosedAt, ClosedPorts, Obstacle, PortReservation, Span};
 use crate::view::View;
 use crate::{NodeId, Proto};
 
@@ -54,12 +54,16 @@ impl HostFacts {
             .member(&node)
             .into_iter()
             .flat_map(|host| &host.host_addrs);
+        let reservations = view.reservations_of(node).filter(|one| match &one.holder {
+            Application::Project(name) => !view.has_ended(name),
+            _ => true,
+        });
 
         Self {
             node,
             is_own: node == view.me,
             addrs: addrs.copied().collect(),
-            reservations: view.reservations_of(node).cloned().collect(),
+            reservations: reservations.cloned().collect(),
             starts: Starts::default(),
             closed: closed.collect(),
             runtimes: BTreeSet::new(),

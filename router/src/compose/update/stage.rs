@@ -46,12 +46,15 @@ impl<'a> Update<'a> {
             client: self.client,
             project: &self.model.name,
             timeout: self.timeout,
+            versions: Some(&self.versions),
         };
+        self.get_images_of_twins()?;
         waiter.wait(awaited)?;
 
         let prepared = self.prepare_with(&[name], selected, true)?;
         self.start(name)?;
         self.watch(&prepared.replicas, name)?;
+        self.state_versions(&[name])?;
         prepared.replicas.announce()
     }
 

@@ -1,0 +1,307 @@
+//! Stores the versions that a command has started, and compares them with those of other hosts.
+//! [`weft_compose::versions`] makes the decisions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use serde::Deserialize;
+use serde_json::json;
+use tokio::task::JoinSet;
+use weft_compose::versions::{Comparison, has_old_image, versions};
+use weft_core::store::Batch;
+use weft_host::engine::summary::{CONFIG_HASH_LABEL, Summary};
+use weft_host::error::ApiError;
+use weft_model::Label;
+use weft_model::compose::{HeldProject, HeldVersion, JobQuery, VersionsRequest, Wanted};
+use weft_model::diagnostics::Question;
+use weft_model::digest::sha256;
+use weft_model::objects::{
+    COMPOSE_SERVICE_LABEL, Image, ONE_OFF_LABEL, PROJECT_LABEL, Placement, Settings, Version,
+};
+use weft_model::placement::Layout;
+
+use super::matching::{self, Point, Products, Secret};
+use crate::Driver;
+use crate::engine::{Engine, encoded, escaped};
+
+/// Label with the image that Compose has created a container from.
+const IMAGE_LABEL: &str = "com.docker.compose.image";
+
+type Answer = Option<(Settings, Products)>;
+
+#[derive(Deserialize)]
+struct Container {
+    #[serde(rename = "ImageID")]
+    image: String,
+    #[serde(rename = "Labels")]
+    labels: BTreeMap<String, String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct InspectedImage {
+    repo_digests: Option<Vec<String>>,
+    #[serde(rename = "RootFS")]
+    layers: serde_json::Value,
+}
+
+/// An entry of an image's history, which begins with the latest one.
+#[derive(Deserialize)]
+struct BuildStep {
+    #[serde(rename = "Created")]
+    created: i64,
+}
+
+/// Returns the labels that change when Compose creates a container of another version.
+fn version_labels(labels: &BTreeMap<String, String>) -> String {
+    json!([CONFIG_HASH_LABEL, IMAGE_LABEL].map(|key| labels.get(key))).to_string()
+}
+
+/// Returns the stored version of a service, while one of these containers has it.
+pub(super) fn present_version(
+    placement: &Placement,
+    held: &BTreeMap<String, HeldProject>,
+    containers: &[Arc<Summary>],
+) -> Option<Version> {
+    let stored = held
+        .get(&placement.project)?
+        .versions
+        .get(&placement.service)?;
+    let has_it = containers.iter().any(|one| {
+        (one.project(), one.service()) == (Some(&placement.project), Some(&placement.service))
+            && !one.is_one_off()
+            && stored.labels == Some(version_labels(&one.details.labels))
+    });
+    has_it.then(|| stored.version.clone())
+}
+
+/// Returns `None` if the engine lacks the image. Its id differs between Docker's two image stores.
+async fn inspect_image(engine: &Engine, name: &str, wanted: &Wanted) -> Option<Image> {
+    let path = format!("/images/{}", escaped(name));
+    let found: InspectedImage = engine.get(&format!("{path}/json")).await.ok()?;
+    let history: Vec<BuildStep> = engine.get(&format!("{path}/history")).await.ok()?;
+    let created = history.first().map_or(0, |step| step.created);
+
+    let content = json!([found.layers["Layers"], created]).to_string();
+    let digests = found.repo_digests.iter().flatten();
+    let digests = digests.filter_map(|text| Some(text.split_once('@')?.1));
+    let hashes = [content.as_str()].into_iter().chain(digests).map(|text| {
+        let hash = sha256(text.as_bytes());
+        std::array::from_fn(|at| hash[at])
+    });
+    Some(Image {
+        hashes: hashes.take(Image::MAX_HASHES).collect(),
+        created: created.try_into().unwrap_or(0),
+        since: SystemTime::UNIX_EPOCH
+            .elapsed()
+            .unwrap_or_default()
+            .as_secs(),
+        is_shared: !wanted.is_built && found.repo_digests.iter().flatten().next().is_some(),
+    })
+}
+
+/// A service in the file of a command.
+struct Subject<'a> {
+    project: &'a str,
+    service: &'a str,
+    wanted: &'a Wanted,
+    has_own_file: bool,
+}
+
+impl Driver {
+    pub async fn state_versions(&self, request: VersionsRequest) -> Result<(), ApiError> {
+        let project = &request.project;
+        let engine = self.listed_engine().await?;
+        let labels = [
+            format!("{PROJECT_LABEL}={project}"),
+            format!("{ONE_OFF_LABEL}=False"),
+        ];
+        let filters = encoded(&json!({"label": labels}));
+        let path = format!("/containers/json?all=true&filters={filters}");
+        let containers: Vec<Container> = engine.get(&path).await?;
+
+        let changes = async || -> Result<_, ApiError> {
+            let mut changes = BTreeMap::new();
+            for (service, wanted) in &request.services {
+                let subject = Subject {
+                    project,
+                    service,
+                    wanted,
+                    has_own_file: request.has_own_file,
+                };
+                let mut all = containers.iter();
+                let own = all.find(|one| one.labels.get(COMPOSE_SERVICE_LABEL) == Some(service));
+                let next = self.next_version(&engine, &subject, own).await?;
+                changes.extend(next.map(|next| (service.clone(), next)));
+            }
+            Ok(changes)
+        };
+        if changes().await?.is_empty() {
+            return Ok(());
+        }
+
+        // Two hosts with the same new settings must not give them different ids.
+        self.in_turn(project, async {
+            let changes = changes().await?;
+            self.store(|state| match state.projects.held().get(project).cloned() {
+                Some(mut held) => {
+                    held.versions.extend(changes);
+                    state.projects.set_held(project, Some(held))
+                }
+                None => Batch::new(),
+            });
+            Ok(())
+        })
+        .await
+    }
+
+    /// Returns `None` if nothing is to be stored. A job of another host has no container.
+    async fn next_version(
+        &self,
+        engine: &Engine,
+        subject: &Subject<'_>,
+        container: Option<&Container>,
+    ) -> Result<Option<HeldVersion>, ApiError> {
+        let layout = self.layout_of(subject)?;
+        let stored = self.stored_version(subject.project, subject.service);
+        let comparison = self.compare(subject, &layout, stored.as_ref()).await?;
+        if container.is_none() && comparison.others.is_empty() {
+            return Ok(None);
+        }
+
+        let image = match container {
+            Some(container) => inspect_image(engine, &container.image, subject.wanted).await,
+            None => None,
+        };
+        let previous = stored.as_ref().and_then(|one| one.version.image.as_ref());
+        let image = image.map(|image| Image {
+            since: previous
+                .filter(|old| old.is(&image))
+                .unwrap_or(&image)
+                .since,
+            is_shared: image.is_shared || comparison.is_shared(&image),
+            ..image
+        });
+
+        let next = HeldVersion {
+            digest: subject.wanted.digest,
+            labels: container.map(|one| version_labels(&one.labels)),
+            version: Version {
+                settings: comparison.settings(rand::random()),
+                image,
+            },
+        };
+        Ok(Some(next).filter(|next| Some(next) != stored.as_ref()))
+    }
+
+    /// Answers a [`JobQuery`]. A run whose version is unknown counts.
+    pub async fn host_of_old_run(&self, query: JobQuery) -> Result<Option<Label>, ApiError> {
+        let subject = Subject {
+            project: &query.project,
+            service: &query.job,
+            wanted: &query.wanted,
+            has_own_file: false,
+        };
+        let layout = self.layout_of(&subject)?;
+        let stored = self.stored_version(&query.project, &query.job);
+        let comparison = self.compare(&subject, &layout, stored.as_ref()).await?;
+
+        let (mut twin, mut new) = (None, None);
+        if let Some((service, image)) = &query.twin {
+            twin = self.stored_version(&query.project, service);
+            new = inspect_image(&self.listed_engine().await?, image, &query.wanted).await;
+        }
+        let is_old = |run: &Version| {
+            let images = run.image.as_ref().zip(new.as_ref());
+            comparison.replaces(&run.settings, rand::random())
+                || images.is_some_and(|(job, new)| has_old_image(job, new, twin.as_ref()))
+        };
+        let old = versions(&layout).find(|(site, run)| !site.local && is_old(run));
+        Ok(old.map(|(site, _)| site.node.clone()))
+    }
+
+    fn layout_of(&self, subject: &Subject<'_>) -> Result<Layout, ApiError> {
+        let mut layouts = self.core.current_view()?.layouts_of(subject.project);
+        Ok(layouts.remove(subject.service).unwrap_or_default())
+    }
+
+    fn stored_version(&self, project: &str, service: &str) -> Option<HeldVersion> {
+        self.state.read(|state| {
+            state
+                .projects
+                .held()
+                .get(project)?
+                .versions
+                .get(service)
+                .cloned()
+        })
+    }
+
+    /// Asks one host for each of the other settings, unless this host knows them to be its own.
+    async fn compare<'a>(
+        &self,
+        subject: &Subject<'_>,
+        layout: &'a Layout,
+        stored: Option<&'a HeldVersion>,
+    ) -> Result<Comparison<'a>, ApiError> {
+        let digest = subject.wanted.digest;
+        let view = self.core.current_view()?;
+        let others = versions(layout).filter(|(site, _)| !site.local);
+        let others: Vec<_> = others.collect();
+        let own = stored.filter(|one| one.digest == digest);
+
+        let mut equal = Vec::new();
+        let mut hosts = BTreeMap::new();
+        for (site, version) in &others {
+            if own.is_some_and(|own| own.version.settings.id == version.settings.id) {
+                equal.push(version.settings);
+            } else if site.is_alive {
+                let member = view
+                    .members
+                    .iter()
+                    .find(|one| site.host == (&one.id).into());
+                hosts.extend(member.map(|member| (version.settings, member.id)));
+            }
+        }
+
+        let mut queries = JoinSet::new();
+        for host in hosts.into_values() {
+            let (core, secret) = (self.core.clone(), Secret::new());
+            let question = Question::Settings {
+                project: subject.project.to_owned(),
+                service: subject.service.to_owned(),
+                blinded: secret.blind(&digest),
+            };
+            queries.spawn(async move {
+                let answer = core.ask_with_retry::<Answer>(host, &question).await;
+                let (settings, products) = answer.ok()??;
+                secret.is_same(products).then_some(settings)
+            });
+        }
+        equal.extend(queries.join_all().await.into_iter().flatten());
+
+        Ok(Comparison {
+            digest,
+            stored,
+            others: others.into_iter().map(|(_, version)| version).collect(),
+            equal,
+            has_own_file: subject.has_own_file,
+        })
+    }
+
+    /// Answers [`Question::Settings`].
+    pub async fn settings_for_member(
+        &self,
+        project: &str,
+        service: &str,
+        blinded: Point,
+    ) -> serde_json::Result<Vec<u8>> {
+        let mut answer: Answer = None;
+        if let Some(stored) = self.stored_version(project, service) {
+            let products = matching::answer(blinded, &stored.digest).await;
+            answer = products.map(|products| (stored.version.settings, products));
+        }
+        serde_json::to_vec(&answer)
+    }
+}

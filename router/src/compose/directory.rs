@@ -1,0 +1,38 @@
+//! Notices when a second directory of this host, such as that of staging, has the project's name.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use weft_compose::arguments::Arguments;
+
+use super::docker;
+use super::rollback::is_restoring;
+
+/// Returns the directory of the project's containers, if it is not the command's and has another
+/// `.env`. A directory for each release keeps that file.
+pub(super) fn with_other_variables(project: &str, arguments: &Arguments) -> Result<Option<String>> {
+    let Some(own) = of_command(arguments).filter(|_| !is_restoring()) else {
+        return Ok(None);
+    };
+
+    let variables = |directory: &Path| fs::read(directory.join(".env")).unwrap_or_default();
+    // Compose also searches the parents of the working directory.
+    let is_other = |directory: &String| {
+        fs::canonicalize(directory)
+            .is_ok_and(|other| !own.starts_with(&other) && variables(&other) != variables(&own))
+    };
+    let all = docker::project_directories(project)?;
+    Ok(all.first().filter(|_| all.iter().all(is_other)).cloned())
+}
+
+/// Returns `None` if a variable selects the file.
+fn of_command(arguments: &Arguments) -> Option<PathBuf> {
+    let directory = match (arguments.project_directory(), arguments.files().next()) {
+        (Some(directory), _) => PathBuf::from(directory),
+        (None, Some(file)) => std::path::absolute(file).ok()?.parent()?.to_owned(),
+        (None, None) if std::env::var_os("COMPOSE_FILE").is_some() => return None,
+        (None, None) => PathBuf::from("."),
+    };
+    fs::canonicalize(directory).ok()
+}

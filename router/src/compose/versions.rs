@@ -1,0 +1,109 @@
+//! Tells the daemon which versions a command starts, and which it needs of other hosts' jobs.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::Result;
+use weft_client::{Client, routes};
+use weft_compose::definitions::service_digest;
+use weft_compose::dependencies::{Goal, awaited};
+use weft_compose::model::Model;
+use weft_compose::warning::ProjectWarning;
+use weft_model::Label;
+use weft_model::compose::{JobQuery, VersionsRequest, Wanted};
+
+use super::list::project_state;
+use crate::remote::ROLLOUT_VARIABLE;
+
+pub(super) struct Versions<'a> {
+    pub(super) client: &'a Client,
+    pub(super) model: &'a Model,
+    /// The services that the command starts on this host.
+    pub(super) here: Vec<&'a String>,
+    /// False for `--no-deps` and `--no-recreate`.
+    pub(super) awaits_jobs: bool,
+    /// The user has accepted `other-file`.
+    pub(super) has_own_file: bool,
+}
+
+impl Versions<'_> {
+    /// Returns `None` if this user can't read one of the service's files.
+    fn wanted(&self, name: &str) -> Option<Wanted> {
+        // Reading a pipe would block.
+        let read = |path: &Path| match fs::metadata(path)?.is_file() {
+            true => fs::read(path),
+            false => Ok(Vec::new()),
+        };
+        Some(Wanted {
+            digest: service_digest(self.model, name, read).ok()?,
+            is_built: self.model.has_built_image(name),
+        })
+    }
+
+    /// Returns the jobs of other hosts that these services wait for.
+    fn jobs(&self, services: &[&String]) -> Vec<&String> {
+        let mut all = awaited(self.model, services);
+        all.retain(|name, how| how.goal == Goal::Completed && !self.here.contains(name));
+        all.into_keys().filter(|_| self.awaits_jobs).collect()
+    }
+
+    /// Returns a service here that needs a job, and has the source of its image.
+    fn twin_of(&self, job: &String) -> Option<&String> {
+        self.here.iter().copied().find(|name| {
+            let needed = self.model.closure([*name], &|_| false);
+            needed.contains(&job) && self.model.have_same_source(job, name)
+        })
+    }
+
+    /// Returns the services here whose images show which version a job must have.
+    pub(super) fn twins(&self) -> Vec<&String> {
+        let jobs = self.jobs(&self.here).into_iter();
+        jobs.filter_map(|job| self.twin_of(job)).collect()
+    }
+
+    /// Returns a host on which a job has last run with an earlier version.
+    pub(super) fn host_of_old_run(&self, job: &String) -> Result<Option<Label>> {
+        let is_checked = !self.has_own_file && self.jobs(&self.here).contains(&job);
+        let Some(wanted) = is_checked.then(|| self.wanted(job)).flatten() else {
+            return Ok(None);
+        };
+        let twin = self.twin_of(job);
+        let query = JobQuery {
+            project: self.model.name.clone(),
+            job: job.clone(),
+            wanted,
+            twin: twin.map(|name| (name.clone(), self.model.image_of(name))),
+        };
+        Ok(self.client.post(&routes::COMPOSE_JOB, &query)?)
+    }
+
+    /// States that the containers of these services are up to date, and names outdated hosts.
+    pub(super) fn state(&self, services: &[&String]) -> Result<()> {
+        let project = &self.model.name;
+        let all = services.iter().copied().chain(self.jobs(services));
+        let wanted = all.filter_map(|name| Some((name.clone(), self.wanted(name)?)));
+        let request = VersionsRequest {
+            project: project.clone(),
+            services: wanted.collect(),
+            has_own_file: self.has_own_file,
+        };
+        // The containers run, so the command has not failed.
+        if let Err(error) = self.client.post(&routes::COMPOSE_VERSIONS, &request) {
+            eprintln!("weft: warning: other hosts don't know this host's version: {error}");
+            return Ok(());
+        }
+
+        // `--on` is about to update the other hosts.
+        let is_rollout = std::env::var_os(ROLLOUT_VARIABLE).is_some();
+        let state = project_state(self.client, project)?;
+        for name in services {
+            if let Some(warning) = ProjectWarning::of_versions(project, name, &state)
+                && let ProjectWarning::ReplicaOutdated { nodes, .. } = &warning
+                && (!is_rollout || nodes.contains(&state.layout.node))
+            {
+                eprintln!("weft: note: {warning}");
+            }
+        }
+        Ok(())
+    }
+}
