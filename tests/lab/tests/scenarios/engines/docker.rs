@@ -18,7 +18,10 @@ pub(super) struct Engines {
 impl Engines {
     /// `flags` are for `dockerd`.
     pub(super) fn new(name: &str, flags: &[&str]) -> Self {
-        let scene = Scene::new(name);
+        Self::on(Scene::new(name), flags)
+    }
+
+    pub(super) fn on(scene: Scene, flags: &[&str]) -> Self {
         let [on_h1, on_h2] = [&scene.h1, &scene.h2].map(|host| Engine::docker(host, flags));
         scene.lab.cluster(&[scene.h1.clone(), scene.h2.clone()]);
         let engines = Self {

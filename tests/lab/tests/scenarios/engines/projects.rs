@@ -5,8 +5,10 @@ mod commands;
 mod comparison;
 mod dependencies;
 mod exposure;
+pub(crate) mod faults;
 mod files;
 mod generated;
+mod hooks;
 mod layouts;
 mod list;
 mod moves;
@@ -20,6 +22,7 @@ mod replicas;
 mod scopes;
 mod stories;
 mod updates;
+mod versions;
 pub(crate) mod vips;
 
 use std::path::PathBuf;

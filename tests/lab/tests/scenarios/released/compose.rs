@@ -1,10 +1,13 @@
 //! Projects of `weft compose` beside a host with 0.7.0, and on a host that goes back to it.
 
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
 use weft_lab::{Engine, Lab, Release};
 
 use super::PREVIOUS;
 use crate::engines::projects::vips::{is_virtual, resolve};
-use crate::engines::projects::{Project, add_server_image, server_at};
+use crate::engines::projects::{Project, add_server_image, faults, server_at};
 
 #[test]
 fn global_copies_and_spares_of_0_7_0_keep_their_roles_and_survive_going_back() {
@@ -100,4 +103,89 @@ fn virtual_ip_of_a_project_works_on_0_7_0_and_survives_going_back() {
         here.run("weft compose up -d").is_ok()
     });
     both_find_api();
+}
+
+#[test]
+fn the_stories_find_the_faults_of_the_previous_release() {
+    let found = faults::found(PREVIOUS);
+    assert_eq!(found, ["failover", "repetition", "staging", "migration"]);
+}
+
+const STORY_FILE: &str = "services:
+  db: { image: server, command: db, volumes: ['data:/data'] }
+  web: { image: server, command: web, deploy: { replicas: 2 } }
+  probe: { image: server, command: probe, deploy: { mode: global } }
+volumes: { data: {} }";
+const ACTS: [&str; 8] = [
+    "weft compose up -d",
+    "weft compose up -d db",
+    "weft compose up -d web",
+    "docker compose up -d",
+    "docker compose stop db",
+    "docker compose down",
+    "weft compose down -v",
+    "weft compose rm --stop --force db",
+];
+
+/// Returns the addresses that a host's clients get for db and web.
+fn copies(part: &Project) -> String {
+    let ask = "for name in db web; do nslookup -type=a $name | grep 'Address: ' | sort; echo; done";
+    part.run(&format!(
+        "docker compose exec probe sh -c \"{}\"",
+        ask.replace('$', "\\$")
+    ))
+    .ok()
+}
+
+#[test]
+fn generated_layouts_of_0_7_0_keep_their_clients_through_the_upgrade() {
+    let lab = Lab::new("older-stories");
+    let hosts = lab.two();
+    hosts.iter().for_each(|host| host.install(PREVIOUS));
+    let engines = hosts.each_ref().map(|host| Engine::docker(host, &[]));
+    lab.cluster(&hosts);
+    add_server_image(&engines.each_ref());
+
+    let mut parts = Vec::new();
+    for seed in 0..10 {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let both = hosts
+            .each_ref()
+            .map(|host| Project::new(host, &format!("s{seed}"), STORY_FILE));
+        for part in &both {
+            part.run("weft compose up -d probe").ok();
+        }
+        for _ in 0..6 {
+            let (part, act) = (
+                both.choose(&mut rng).unwrap(),
+                ACTS.choose(&mut rng).unwrap(),
+            );
+            println!("{}", part.run(act));
+        }
+        for part in &both {
+            part.run("docker compose up -d probe").ok();
+        }
+        parts.extend(both);
+    }
+
+    let observe = || Vec::from_iter(parts.iter().map(copies));
+    let mut before = Vec::new();
+    lab.wait("the answers stay the same", 60, || {
+        std::mem::replace(&mut before, observe()) == before
+    });
+    assert!(before.concat().matches("Address").count() > parts.len());
+    let is_unchanged = |when: &str| {
+        lab.becomes_true(30, || observe() == before);
+        assert_eq!(observe(), before, "{when}");
+    };
+
+    for host in &hosts {
+        host.install(Release::Current);
+        host.weft(&["restart"]).ok();
+        is_unchanged(host.name());
+    }
+    // The first new layout converts the records of all others.
+    let first = Project::new(&hosts[0], "first", STORY_FILE);
+    first.run("weft compose up -d").ok();
+    is_unchanged("after the conversion");
 }

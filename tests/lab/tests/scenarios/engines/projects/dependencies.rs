@@ -61,12 +61,10 @@ fn dependencies_on_another_host_count_as_on_one_host() {
         );
     }
 
+    let error = two.run("weft compose stop -t 1 worker db").fails_with(1);
+    let advice = "db is on h1; run there: weft compose stop -t 1 db\n";
+    assert!(error.contains(advice), "{error}");
     for (project, command, note) in [
-        (
-            two,
-            "stop -t 1 worker db",
-            "db is on h1; run there: weft compose stop -t 1 db\n",
-        ),
         (
             two,
             "logs -t db",

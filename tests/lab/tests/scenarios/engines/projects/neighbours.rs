@@ -237,8 +237,11 @@ fn thousand_stops_and_starts_give_no_answer_from_another_project() {
     ];
     let projects = settings.map(|(host, name, port, networks)| {
         let project = Project::new(host, name, &file(name, port, networks));
-        let tool = if networks == SHARED { "docker" } else { "weft" };
-        project.run(&format!("{tool} compose up -d")).ok();
+        let compose = match networks {
+            SHARED => "docker compose",
+            _ => "weft compose --accept taken-port",
+        };
+        project.run(&format!("{compose} up -d")).ok();
         (project, port)
     });
 

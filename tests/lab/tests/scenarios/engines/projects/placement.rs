@@ -1,9 +1,13 @@
 //! Clients keep their database, whatever people type out of habit.
 
+use std::time::Duration;
+
 use weft_lab::Out;
 
 use super::commands::has_warning;
 use super::{Engines, Project, server_at, two_hosts};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Without `depends_on`. The database answers with the name of its host.
 const SHOP: &str = "services:
@@ -143,6 +147,10 @@ fn after_a_failover_the_old_host_s_clients_change_to_the_new_copy() {
     let lab = &engines.scene.lab;
     let [one, two] = &shop(&engines);
     one.run("weft compose up -d web").ok();
+    let pool = "lab-tool linger $(nslookup -type=a db | sed -n \"s/^Address: //p\"):80";
+    let pool = one.shell(&format!("docker exec shop-web-1 sh -c '{pool}'"));
+    let mut pool = one.host.spawn("pool", &pool.each_ref().map(String::as_str));
+    pool.wait_for("db-h1", TIMEOUT);
 
     one.host.cut(&two.host);
     lab.wait("h1 is down", 60, || {
@@ -154,8 +162,11 @@ fn after_a_failover_the_old_host_s_clients_change_to_the_new_copy() {
         .ok();
     uses_only(&engines, two, "db-h2");
     uses_only(&engines, one, "db-h1");
+    assert_eq!(pool.ended(), None);
 
     one.host.heal(&two.host);
+    assert_ne!(pool.wait(TIMEOUT), 0);
+    assert!(pool.stderr().contains("reset"), "{}", pool.stderr());
     wait_for_status(&engines, one, "a spare copy on h1");
     uses_only(&engines, one, "db-h2");
     one.run("docker compose down; docker compose up -d db web")
@@ -419,4 +430,59 @@ fn renamed_service_stays_with_its_data_and_leaves_no_orphan() {
             one.finds("web", "new") == "new"
         });
     }
+}
+
+#[test]
+fn staging_takes_a_port_only_with_consent_and_gives_it_back_when_it_ends() {
+    let engines = two_hosts("placement-ports");
+    let file = "services: { web: { image: server, command: '${COMPOSE_PROJECT_NAME}', ports: ['8080:80'] } }";
+    let production = &Project::on_both(&engines, "production", file);
+    let staging = Project::new(&engines.scene.h2, "staging", file);
+    let scene = &engines.scene;
+    let leads_to = |server: &str| {
+        scene.lab.wait(server, 30, || {
+            server_at(&scene.outside, &scene.h2.v4().to_string(), 8080) == server
+        });
+    };
+    production[0].run("weft compose up -d").ok();
+    leads_to("production");
+
+    assert_eq!(refusal(&staging, "up -d"), "taken-port");
+    staging.run("weft compose --accept taken-port up -d").ok();
+    leads_to("staging");
+    staging.run("weft compose down").ok();
+    leads_to("");
+    staging
+        .run("weft compose up -d; weft compose rm -sf web")
+        .ok();
+    leads_to("");
+    staging.run("weft compose up -d").ok();
+    production[0]
+        .run("weft compose up -d --force-recreate")
+        .ok();
+    leads_to("staging");
+
+    staging.run("weft compose down -v").ok();
+    leads_to("production");
+    production[1].run("weft compose up -d web").ok();
+}
+
+#[test]
+fn second_directory_takes_over_a_project_only_with_the_same_variables() {
+    let engines = two_hosts("placement-directory");
+    let file = "name: shop\nservices: { web: { image: server, command: '${STAGE}' } }";
+    let [first, next, staging] =
+        ["first", "next", "staging"].map(|name| Project::new(&engines.scene.h1, name, file));
+    first.run("echo STAGE=live >.env; weft compose up -d").ok();
+    staging.run("echo STAGE=test >.env").ok();
+    for command in ["up -d", "run --rm web"] {
+        assert_eq!(refusal(&staging, command), "other-directory");
+    }
+    staging.run("weft compose -p staging up -d").ok();
+
+    first
+        .run("echo STAGE=new >.env; mkdir sub; cd sub; weft compose up -d")
+        .ok();
+    next.run("cp ../first/.env .; weft compose up -d --force-recreate")
+        .ok();
 }

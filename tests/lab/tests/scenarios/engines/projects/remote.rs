@@ -1,7 +1,10 @@
 //! `weft --on HOSTS compose`, from a laptop.
 
+use std::time::Duration;
+
 use weft_lab::{Lab, Out, Server};
 
+use crate::retry::Tally;
 use crate::servers::Laptop;
 
 /// Each host needs a service of the other one, and the chain to proxy changes its host twice.
@@ -20,20 +23,21 @@ fn target(server: &Server) -> String {
     format!("root@{}", server.host().v4())
 }
 
-/// Returns a laptop, and two servers in one cluster that have this file.
-fn cluster(name: &str, file: &str) -> (Lab, Laptop, [Server; 2]) {
+/// Returns a laptop, and servers in one cluster that have this file.
+fn cluster<const N: usize>(name: &str, file: &str) -> (Lab, Laptop, [Server; N]) {
     let lab = Lab::new(name);
     let subnet = lab.subnet("a");
     let laptop = Laptop::boot(&lab.host("laptop", &subnet));
-    let servers = ["h1", "h2"].map(|name| {
+    let servers = std::array::from_fn(|nth| {
+        let name = &format!("h{}", nth + 1);
         let server = Server::with_docker(&lab.host(name, &subnet));
         laptop.may_enter(&server, "root");
         server.has_image("app", name, 80);
         server.write("/srv/shop/compose.yaml", file);
         server
     });
-    let [h1, h2] = servers.each_ref().map(target);
-    laptop.weft(&["up", "--on", &format!("{h2},{h1}")]).ok();
+    let hosts = Vec::from_iter(servers.iter().rev().map(target)).join(",");
+    laptop.weft(&["up", "--on", &hosts]).ok();
     (lab, laptop, servers)
 }
 
@@ -54,7 +58,7 @@ fn fails(out: &Out, text: &str) {
 
 #[test]
 fn order_of_the_hosts_does_not_matter() {
-    let (_lab, laptop, servers) = cluster("compose-on", FILE);
+    let (_lab, laptop, servers) = cluster::<2>("compose-on", FILE);
     let [h1, h2] = servers.each_ref().map(target);
     let orders = [format!("{h2},{h1}"), format!("{h1},{h2}")];
 
@@ -175,7 +179,95 @@ fn failure_on_the_second_host_restores_both() {
     for _ in 0..2 {
         fails(&up(&laptop, &hosts, "VERSION=3"), "status 3");
         assert_eq!(hosts.map(version), ["2 $5"; 2]);
+        assert!(!h1.status().to_string().contains("replica-outdated"));
     }
     h2.sh("cd /srv/shop; weft compose down; test ! -e ~/.docker/weft-rollback/shop.json")
         .ok();
+}
+
+#[test]
+#[ignore = "takes ten minutes"]
+fn twenty_updates_with_a_migration_fail_no_request_in_any_order() {
+    let file = "
+x-app: &app { image: app, stop_signal: SIGKILL, environment: [VERSION] }
+services:
+  db: { image: app, stop_signal: SIGKILL, deploy: { placement: { constraints: [node.hostname == h1] } } }
+  migrate:
+    <<: *app
+    entrypoint: [sleep, '2']
+    depends_on: [db]
+    deploy: { placement: { constraints: [node.hostname == h2] } }
+  web:
+    <<: *app
+    ports: ['8080:80']
+    depends_on: { migrate: { condition: service_completed_successfully } }
+    deploy: { mode: global, update_config: { monitor: 1s } }";
+    let (lab, laptop, servers) = cluster::<3>("compose-on-twenty", file);
+    let [a, b, c] = &servers;
+    let orders = [
+        [a, b, c],
+        [a, c, b],
+        [b, a, c],
+        [b, c, a],
+        [c, a, b],
+        [c, b, a],
+    ];
+    up(&laptop, &orders[0], "VERSION=0").ok();
+
+    let ports = orders[0].map(|one| format!("{}={}:8080", one.host().name(), one.host().v4()));
+    let client = lab.client("client", &lab.subnet("o"));
+    let mut clients = client.spawn_tool("knock", &["knock", &ports[0], &ports[1], &ports[2]]);
+    clients.wait_for("ready", Duration::from_secs(10));
+
+    for version in 1..=20 {
+        let variables = format!("VERSION={version}");
+        match orders.get(version % 8) {
+            Some(order) => drop(up(&laptop, order, &variables).ok()),
+            None => std::thread::scope(|scope| {
+                for server in &servers {
+                    server.write("/srv/shop/.env", &variables);
+                    scope.spawn(|| server.sh("cd /srv/shop; weft compose up -d").ok());
+                }
+            }),
+        }
+
+        let inspect = |server: &Server, field: &str, service: &str| {
+            let format = format!(
+                "{{{{.State.{field}}}}} {{{{index .Config.Env 0}}}} {{{{index .Config.Env 1}}}}"
+            );
+            let found = server
+                .sh(&format!("docker inspect -f '{format}' shop-{service}-1"))
+                .ok();
+            assert!(found.split(' ').any(|word| word == variables), "{found}");
+            found
+        };
+        let migrated = inspect(b, "FinishedAt", "migrate");
+        for server in &servers {
+            assert!(inspect(server, "StartedAt", "web") > migrated, "{version}");
+        }
+    }
+
+    for tally in Tally::of(clients) {
+        println!("{tally:?}");
+        let is_served = tally.refused.is_empty() && tally.broken.is_empty();
+        assert!(is_served && tally.requests > 0, "{tally:?}");
+    }
+    assert_eq!(a.status()["warnings"], serde_json::json!([]));
+}
+
+#[test]
+fn stop_fails_unless_one_of_the_hosts_has_the_service() {
+    let file = "services: { db: { image: app, stop_signal: SIGKILL } }";
+    let (_lab, laptop, [h1, h2, h3]) = cluster("compose-on-stop", file);
+    up(&laptop, &[&h1], "").ok();
+    let stop = |servers: [&Server; 2]| {
+        let hosts = servers.map(target).join(",");
+        laptop.weft(&["--on", &hosts, "compose", "-p", "shop", "stop", "db"])
+    };
+
+    fails(&stop([&h2, &h3]), "db is on h1");
+    stop([&h1, &h3]).ok();
+    h1.sh("test -z $(docker ps -q); docker start shop-db-1")
+        .ok();
+    stop([&h2, &h1]).ok();
 }

@@ -56,7 +56,7 @@ fn unnoticed(engines: &Engines, action: impl FnOnce()) {
 }
 
 /// Whether the host's Compose accepts a file. Debian's lacks the newer keys.
-fn is_accepted(engines: &Engines, file: &str) -> bool {
+pub(super) fn is_accepted(engines: &Engines, file: &str) -> bool {
     let project = Project::new(&engines.scene.h1, "trial", file);
     project.run("docker compose config").is_ok()
 }
@@ -537,4 +537,22 @@ fn commands_on_two_hosts_at_once_take_turns() {
         });
         is_served_by(&engines, "v2");
     });
+}
+
+#[test]
+fn single_replica_that_keeps_restarting_is_rolled_back_with_its_port() {
+    let engines = two_hosts("updates-restarting");
+    let file =
+        file("restart: unless-stopped").replace("order: start-first", "failure_action: rollback");
+    let project = Project::new(&engines.scene.h1, "shop", &file);
+    project.run("weft compose up -d").ok();
+
+    let error = project
+        .run("BEFORE='exit 3' VERSION=v2 weft compose up -d")
+        .fails_with(1);
+    assert!(
+        error.contains("previous version again") && !error.contains("can't"),
+        "{error}"
+    );
+    is_served_by(&engines, "v1");
 }

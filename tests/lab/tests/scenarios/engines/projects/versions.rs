@@ -1,0 +1,153 @@
+//! Hosts and jobs that have an earlier version than another host.
+
+use super::commands::has_warning;
+use super::faults::MIGRATED;
+use super::placement::{on_both, says, wait_for_row, wait_for_status};
+use super::{Engines, Project, two_hosts};
+
+/// Gives the first host a new image `app`.
+fn build(part: &Project) {
+    let id = "$(docker run -d lab sh -c 'cat /proc/sys/kernel/random/uuid >/id')";
+    let command = r#"CMD ["lab-tool", "serve", "--name", "app"]"#;
+    part.run(&format!(
+        "id={id}; docker wait $id; docker commit -c '{command}' $id app"
+    ))
+    .ok();
+}
+
+fn copy_image(from: &Project, to: &Project) {
+    from.run("docker save -o app.tar app").ok();
+    to.run(&format!("docker load -i {}/app.tar", from.dir.display()))
+        .ok();
+}
+
+fn has_one_version(engines: &Engines) {
+    engines.scene.lab.wait("no host is outdated", 30, || {
+        [&engines.scene.h1, &engines.scene.h2].map(|host| has_warning(host, "replica-outdated"))
+            == [false; 2]
+    });
+}
+
+#[test]
+fn host_that_misses_a_change_or_an_image_is_named_until_it_follows() {
+    let engines = two_hosts("versions-missed");
+    let file = "services:
+      web:
+        image: app
+        environment: [PASSWORD]
+        stop_signal: KILL
+        deploy: { mode: global }";
+    let [one, two] = &on_both(&engines, "shop", file);
+    build(one);
+    copy_image(one, two);
+    std::thread::scope(|scope| {
+        for part in [one, two] {
+            scope.spawn(|| part.run("PASSWORD=a weft compose up -d").ok());
+        }
+    });
+    has_one_version(&engines);
+
+    let missed = "runs an earlier version on h1 than on h2";
+    says(two.run("PASSWORD=b weft compose up -d"), missed);
+    wait_for_status(&engines, one, missed);
+    wait_for_row(&engines, two, "web h1 running, outdated");
+    says(one.run("PASSWORD=a weft compose up -d"), missed);
+
+    // Only `weft compose` knows the version of a new container.
+    one.run("PASSWORD=b docker compose up -d").ok();
+    has_one_version(&engines);
+
+    build(two);
+    two.run("PASSWORD=b weft compose up -d").ok();
+    let older = "runs an older image on h1 than on h2";
+    says(one.run("PASSWORD=b weft compose up -d"), older);
+    copy_image(two, one);
+    one.run("PASSWORD=b weft compose up -d").ok();
+    one.host.weft(&["restart"]).ok();
+    has_one_version(&engines);
+}
+
+#[test]
+fn new_code_waits_until_another_host_has_run_the_job_with_its_version() {
+    let engines = two_hosts("versions-job");
+    let file = MIGRATED.replace("image: server", "image: app").replace(
+        "command: ${VERSION:-v1}",
+        "environment: [VERSION]\n    stop_signal: KILL",
+    );
+    let [one, two] = &on_both(&engines, "shop", &file);
+    build(one);
+    copy_image(one, two);
+    two.run("weft compose up -d migrate").ok();
+    one.run("weft compose up -d web").ok();
+    let web = || one.run("docker compose ps -q web").ok();
+    let is_kept = |variables: &str| {
+        let before = web();
+        let line = format!("{variables} weft compose --dependency-timeout 1s up -d");
+        let error = one.run(&line).fails_with(1);
+        assert!(error.contains("migrate on h2 to run with"), "{error}");
+        assert_eq!(web(), before);
+    };
+
+    is_kept("VERSION=v2");
+    let before = web();
+    std::thread::scope(|scope| {
+        for part in [one, two] {
+            scope.spawn(|| part.run("VERSION=v2 weft compose up -d").ok());
+        }
+    });
+    assert_ne!(web(), before);
+
+    // A host that is merely behind can still start its containers.
+    two.run("VERSION=v3 weft compose up -d").ok();
+    one.run("VERSION=v2 weft compose up -d --force-recreate")
+        .ok();
+
+    build(one);
+    is_kept("VERSION=v3");
+    copy_image(one, two);
+    for part in [two, one] {
+        part.run("VERSION=v3 weft compose up -d").ok();
+    }
+
+    one.run("VERSION=own weft compose --accept other-file up -d")
+        .ok();
+    one.run("VERSION=next weft compose up -d").ok();
+}
+
+#[test]
+fn hosts_that_build_their_own_images_update_with_the_job_s_host_first() {
+    let engines = two_hosts("versions-built");
+    let file = "services:
+      migrate: { image: app, command: 'true' }
+      web:
+        image: app
+        stop_signal: KILL
+        depends_on: { migrate: { condition: service_completed_successfully } }";
+    let [one, two] = &on_both(&engines, "shop", file);
+    let up = "weft compose --dependency-timeout 5s up -d";
+    for part in [two, one] {
+        build(part);
+        part.run(&format!("{up} web")).ok();
+    }
+    has_one_version(&engines);
+
+    let failing = Project::new(&two.host, "shop", &file.replace("'true'", "'false'"));
+    assert!(failing.run(up).fails_with(1).contains("status 1"));
+    assert!(
+        one.run(up)
+            .fails_with(1)
+            .contains("weft compose logs migrate")
+    );
+    Project::new(&two.host, "shop", file)
+        .run(&format!("{up} migrate"))
+        .ok();
+
+    build(one);
+    let error = one.run(up).fails_with(1);
+    assert!(error.contains("migrate on h2 to run with"), "{error}");
+    for part in [two, one] {
+        build(part);
+        part.run(up).ok();
+    }
+    has_one_version(&engines);
+}
