@@ -296,6 +296,15 @@ fn host_forward(table: &mut Table, view: &View, local: &LocalFacts, guard: &Guar
         }
     }
 
+    // A neighbour can route the host's overlay address to it, where no plain server answers.
+    let inside = guard.bridges.of_engines.iter().map(String::as_str);
+    let inside = anonymous(inside.chain([HOST_VETH]).filter_map(quoted_name));
+    let own = local.host_ip.map(|ip| format!("ip daddr {ip}"));
+    let at_overlay_address = own.into_iter().chain([format!("ip6 daddr {range6}")]);
+    let at_overlay_address: Vec<String> = at_overlay_address
+        .map(|to| format!("ct original {to} ct status dnat iifname != {inside} counter drop"))
+        .collect();
+
     // The segment size is clamped in both directions, to the smaller MTU of the routes there and
     // back.
     let rules = rules![
@@ -311,6 +320,7 @@ fn host_forward(table: &mut Table, view: &View, local: &LocalFacts, guard: &Guar
         kube_proxy::overlay_node_ports(table, view, local),
         "ip saddr {range} jump base_from_cluster",
         "ip6 saddr {range6} counter drop",
+        at_overlay_address,
         host_firewall::limits(table, &guard.protection),
         "ct status dnat accept",
         "counter drop",
