@@ -152,8 +152,10 @@ fn many_rules_wait_for_a_host_with_0_7_0_until_it_is_left_behind() {
     let lab = Lab::new("left-behind");
     let hosts = lab.two();
     let [new, old] = &hosts;
-    old.install(PREVIOUS);
+    hosts.iter().for_each(|host| host.install(PREVIOUS));
     lab.cluster(&hosts);
+    upgrade_stopped(new);
+    lab.wait_members(&hosts);
     let apply = || new.weft_with(&words("policy apply -"), many_rules().as_bytes());
     let leave_behind = || new.weft(&words("node leave-behind h2"));
 

@@ -63,7 +63,8 @@ fn host_of_the_migration_comes_last(engines: &Engines) -> bool {
     one.run("docker inspect -f '{{.Args}}' migrated-web-1").ok() == "[v2]"
 }
 
-fn old_host_boots_after_a_failover(release: Release) -> bool {
+/// The host reaches the other one only `delay` after its boot has begun.
+fn old_host_boots_after_a_failover(release: Release, delay: Duration) -> bool {
     let file = "services:
       db: { image: app, volumes: ['data:/data'], restart: unless-stopped }
       web:
@@ -100,8 +101,7 @@ volumes: { data: {} }";
     hosts[0].cut(&hosts[1]);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            // The network comes up later than Docker.
-            std::thread::sleep(Duration::from_secs(15));
+            std::thread::sleep(delay);
             hosts[0].heal(&hosts[1]);
         });
         h1.switch_on();
@@ -116,7 +116,7 @@ volumes: { data: {} }";
 
 /// Returns the stories in which clients get wrong data with this release.
 pub(crate) fn found(release: Release) -> Vec<&'static str> {
-    let failover = old_host_boots_after_a_failover(release);
+    let failover = old_host_boots_after_a_failover(release, Duration::ZERO);
     let scene = Scene::new("faults");
     for host in [&scene.h1, &scene.h2] {
         host.install(release);
@@ -137,4 +137,10 @@ pub(crate) fn found(release: Release) -> Vec<&'static str> {
 #[test]
 fn habitual_commands_give_no_client_wrong_data() {
     assert_eq!(found(Release::Current), [""; 0]);
+}
+
+#[test]
+fn containers_of_a_booting_host_wait_until_it_has_heard_of_a_failover() {
+    let delay = Duration::from_secs(15);
+    assert!(!old_host_boots_after_a_failover(Release::Current, delay));
 }
