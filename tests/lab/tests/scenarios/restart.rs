@@ -140,7 +140,8 @@ fn a_restored_host_releases_addresses_that_others_remember() {
         text.contains(&format!("\"{name}\""))
     };
     let retained = h1.serve("kept", &[]);
-    // A container can run before its record is on disk.
+    // A container can run before its record is on disk. This command ends once a later record is.
+    h1.weft(&["dns", "add", "later", "198.51.100.7"]).ok();
     lab.wait("the other host knows it", 20, || lists(&h2, "kept"));
     let backup = h1.dir().join("backup").display().to_string();
     let state = h1.state_dir().display().to_string();
