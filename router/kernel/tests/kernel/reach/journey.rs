@@ -251,7 +251,7 @@ impl Cluster {
         if !host.host.pass("prerouting", &mut packet) {
             return End::Refused;
         }
-        if !packet.is_translated {
+        if packet.original.is_none() {
             return End::Outside;
         }
         packet.device_out = HOST_VETH.to_owned();
@@ -280,7 +280,7 @@ fn first(from: IpAddr, to: IpAddr, traffic: Traffic) -> Packet {
         device_in: String::new(),
         device_out: String::new(),
         is_tracked: true,
-        is_translated: false,
+        original: None,
         is_local: false,
     }
 }
@@ -293,7 +293,7 @@ fn arriving(packet: Packet, device: &str, mac: [u8; 6]) -> Packet {
         device_in: device.to_owned(),
         device_out: String::new(),
         is_tracked: true,
-        is_translated: false,
+        original: None,
         is_local: false,
         ..packet
     }

@@ -19,8 +19,8 @@ pub(crate) struct Packet {
     pub(crate) device_in: String,
     pub(crate) device_out: String,
     pub(crate) is_tracked: bool,
-    /// Whether the destination was translated.
-    pub(crate) is_translated: bool,
+    /// The destination before its translation, if it has had one.
+    pub(crate) original: Option<IpAddr>,
     /// Whether the destination is an address of this namespace.
     pub(crate) is_local: bool,
 }
@@ -225,8 +225,8 @@ impl Table {
         let (ip, port) = to.split_once(" . ").unwrap_or((&to, ""));
         let ip: IpAddr = ip.parse().expect("an address");
         if is_destination {
+            packet.original.get_or_insert(packet.to);
             packet.to = ip;
-            packet.is_translated = true;
             packet.ports.1 = port.parse().unwrap_or(packet.ports.1);
         } else {
             packet.from = ip;
@@ -323,7 +323,12 @@ fn value(words: &mut Words<'_>, packet: &Packet) -> Option<Value> {
         } else {
             "untracked"
         }),
-        ("ct", "status") => text(if packet.is_translated { "dnat" } else { "none" }),
+        ("ct", "status") => text(packet.original.map_or("none", |_| "dnat")),
+        ("ct", "original") => {
+            let family = words.next();
+            assert!(words.take("daddr"));
+            ip(family, packet.original.unwrap_or(packet.to))
+        }
         ("fib", "daddr") => {
             assert!(words.take("type"));
             text(if packet.is_local { "local" } else { "unicast" })
