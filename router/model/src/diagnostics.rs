@@ -181,12 +181,7 @@ pub enum Question {
         blinded: [u8; 32],
     },
     /// Whether that host has the same settings of a Compose service. It needs level 8.
-    Settings {
-        project: String,
-        service: String,
-        /// As in [`Self::Project`].
-        blinded: [u8; 32],
-    },
+    Settings(SettingsQuestion),
     /// Current traffic of that host's containers, for the map. The host measures it for a while
     /// after each question. The answer is the next few items of its report.
     Map {
@@ -196,6 +191,14 @@ pub enum Question {
     /// Makes that host put these labels into the records of the containers that match, for a rule
     /// or service that follows. The answer is an empty list, once all hosts have those records.
     Select { selectors: Vec<Labels> },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettingsQuestion {
+    pub project: String,
+    pub service: String,
+    /// As in [`Question::Project`].
+    pub blinded: [u8; 32],
 }
 
 /// A host's version, and as many of its warnings as fit one answer.

@@ -22,6 +22,7 @@ impl Daemon {
         let question = serde_json::from_slice(&question)
             .context("the weft on that host does not know the query")?;
 
+        let docker = self.docker_driver();
         match question {
             Question::CheckPath(check) => {
                 let _slot = SLOTS.acquire().await?;
@@ -86,21 +87,11 @@ impl Daemon {
                 blinded,
             } => {
                 let _slot = SLOTS.acquire().await?;
-                Ok(self
-                    .docker_driver()
-                    .facts_for_member(&project, &volumes, blinded)
-                    .await?)
+                Ok(docker.facts_for_member(&project, &volumes, blinded).await?)
             }
-            Question::Settings {
-                project,
-                service,
-                blinded,
-            } => {
+            Question::Settings(question) => {
                 let _slot = SLOTS.acquire().await?;
-                let driver = self.docker_driver();
-                Ok(driver
-                    .settings_for_member(&project, &service, blinded)
-                    .await?)
+                Ok(docker.settings_for_member(question).await?)
             }
             Question::Status { skip } => {
                 let _slot = SLOTS.acquire().await?;

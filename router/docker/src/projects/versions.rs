@@ -14,14 +14,14 @@ use weft_host::engine::summary::{CONFIG_HASH_LABEL, Summary};
 use weft_host::error::ApiError;
 use weft_model::Label;
 use weft_model::compose::{HeldProject, HeldVersion, JobQuery, VersionsRequest, Wanted};
-use weft_model::diagnostics::Question;
+use weft_model::diagnostics::{Question, SettingsQuestion};
 use weft_model::digest::sha256;
 use weft_model::objects::{
     COMPOSE_SERVICE_LABEL, Image, ONE_OFF_LABEL, PROJECT_LABEL, Placement, Settings, Version,
 };
 use weft_model::placement::Layout;
 
-use super::matching::{self, Point, Products, Secret};
+use super::matching::{self, Products, Secret};
 use crate::Driver;
 use crate::engine::{Engine, encoded, escaped};
 
@@ -268,11 +268,11 @@ impl Driver {
         let mut queries = JoinSet::new();
         for host in hosts.into_values() {
             let (core, secret) = (self.core.clone(), Secret::new());
-            let question = Question::Settings {
+            let question = Question::Settings(SettingsQuestion {
                 project: subject.project.to_owned(),
                 service: subject.service.to_owned(),
                 blinded: secret.blind(&digest),
-            };
+            });
             queries.spawn(async move {
                 let answer = core.ask_with_retry::<Answer>(host, &question).await;
                 let (settings, products) = answer.ok()??;
@@ -293,13 +293,11 @@ impl Driver {
     /// Answers [`Question::Settings`].
     pub async fn settings_for_member(
         &self,
-        project: &str,
-        service: &str,
-        blinded: Point,
+        question: SettingsQuestion,
     ) -> serde_json::Result<Vec<u8>> {
         let mut answer: Answer = None;
-        if let Some(stored) = self.stored_version(project, service) {
-            let products = matching::answer(blinded, &stored.digest).await;
+        if let Some(stored) = self.stored_version(&question.project, &question.service) {
+            let products = matching::answer(question.blinded, &stored.digest).await;
             answer = products.map(|products| (stored.version.settings, products));
         }
         serde_json::to_vec(&answer)
