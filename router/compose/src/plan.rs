@@ -362,7 +362,8 @@ impl<'a> Planner<'a> {
         if hosts.others.is_empty() && !hosts.has_none_left() {
             // A command on another host names it, and is about to state that.
             let mut rows = all_rows(self.state, name);
-            if !is_asked_for && rows.any(|row| !row.local && row.state == ServiceState::Planned) {
+            let is_planned = rows.any(|row| !row.local && row.state == ServiceState::Planned);
+            if is_planned && !is_asked_for && !is_global(&self.model.services[name]) {
                 return Decision::Elsewhere;
             }
             return if is_asked_for || is_allowed {
