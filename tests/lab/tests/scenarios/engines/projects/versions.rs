@@ -112,6 +112,13 @@ fn new_code_waits_until_another_host_has_run_the_job_with_its_version() {
     one.run("VERSION=own weft compose --accept other-file up -d")
         .ok();
     one.run("VERSION=next weft compose up -d").ok();
+
+    let failing = Project::new(&two.host, "shop", &file.replace("[echo,", "['false',"));
+    let error = failing.run("weft compose up -d").fails_with(1);
+    assert!(error.contains("status 1"), "{error}");
+    wait_for_row(&engines, one, "migrate h2 exited (1)");
+    let error = one.run("weft compose up -d").fails_with(1);
+    assert!(error.contains("weft compose logs migrate"), "{error}");
 }
 
 #[test]
@@ -130,17 +137,6 @@ fn hosts_that_build_their_own_images_update_with_the_job_s_host_first() {
         part.run(&format!("{up} web")).ok();
     }
     has_one_version(&engines);
-
-    let failing = Project::new(&two.host, "shop", &file.replace("'true'", "'false'"));
-    assert!(failing.run(up).fails_with(1).contains("status 1"));
-    assert!(
-        one.run(up)
-            .fails_with(1)
-            .contains("weft compose logs migrate")
-    );
-    Project::new(&two.host, "shop", file)
-        .run(&format!("{up} migrate"))
-        .ok();
 
     build(one);
     let error = one.run(up).fails_with(1);
