@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::MutexGuard;
 use tracing::{debug, info, warn};
 use weft_core::node::Command;
@@ -24,7 +24,7 @@ use weft_model::{EndpointId, Label, NetworkName};
 
 use super::engine::{Engine, encoded};
 use super::inspected::{Inspected, Listed};
-use super::networks::engine_name;
+use super::networks::{self, engine_name};
 use super::replicas::joins_replicas;
 use super::scopes::Scope;
 use super::sidecars::sidecars_of;
@@ -391,10 +391,9 @@ impl Driver {
         Ok(())
     }
 
-    /// Detaches endpoints for which the engine has no running container, because it does not report
-    /// containers that were killed, or that ended while weft was not running. A container that is
-    /// just starting is not listed yet, so an endpoint is detached only if it was already missing
-    /// at the previous call.
+    /// Detaches endpoints that the engine no longer has, because it does not report containers that
+    /// were killed, or that ended while weft was not running. The engine stores a new endpoint only
+    /// after the driver's answer, so an endpoint must already be missing at the previous call.
     pub(super) async fn detach_missing(
         &self,
         engine: &Engine,
@@ -408,10 +407,11 @@ impl Driver {
 
         let listed: Vec<Listed> = engine.get("/containers/json?all=true").await?;
         let joined = listed.iter().flat_map(|l| l.network_settings.joined());
-        let known: BTreeSet<&str> = joined.map(|joined| joined.endpoint.as_str()).collect();
-        let missing = endpoints
-            .iter()
-            .filter(|(engine_id, _)| !known.contains(engine_id.as_str()));
+        let mut known: BTreeSet<String> = joined.map(|joined| joined.endpoint.clone()).collect();
+        if endpoints.iter().any(|(id, _)| !known.contains(id)) {
+            known.extend(self.endpoints_of_networks(engine).await?);
+        }
+        let missing = endpoints.iter().filter(|(id, _)| !known.contains(id));
         let missing: BTreeSet<EndpointId> = missing.map(|(_, id)| *id).collect();
 
         for id in missing.intersection(missing_before) {
@@ -422,6 +422,22 @@ impl Driver {
         }
         *missing_before = missing;
         Ok(())
+    }
+
+    /// Returns the ids of the endpoints in weft's networks. Unlike the list of containers, these
+    /// include a container that is still starting, which can take minutes on a busy host.
+    async fn endpoints_of_networks(&self, engine: &Engine) -> Result<Vec<String>> {
+        let filters = encoded(&json!({"driver": [DRIVER]}));
+        let listed: Vec<networks::Listed> =
+            engine.get(&format!("/networks?filters={filters}")).await?;
+
+        let mut ids = Vec::new();
+        for network in listed {
+            let inspected: Value = engine.get(&format!("/networks/{}", network.id)).await?;
+            let members = inspected["Containers"].as_object().into_iter().flatten();
+            ids.extend(members.filter_map(|(_, one)| one["EndpointID"].as_str().map(Into::into)));
+        }
+        Ok(ids)
     }
 
     /// Starts containers that failed because weft was not ready. The engine itself tries only once.

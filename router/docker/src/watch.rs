@@ -165,6 +165,8 @@ async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
             }
             _ = cleanup.tick() => {
                 driver.detach_missing(engine, &mut missing).await?;
+                // Missed ticks would come all at once.
+                cleanup.reset();
             }
         }
     }
