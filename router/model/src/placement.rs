@@ -213,10 +213,12 @@ impl View {
     /// Only that command removes a host's file.
     pub fn has_ended(&self, project: &str) -> bool {
         let parts: Vec<_> = self.parts_of(project).collect();
+        if self.level < PLACEMENTS || parts.iter().any(|(_, part)| !part.services.is_empty()) {
+            return false;
+        }
+
         let files = self.files_of(project);
-        self.level >= PLACEMENTS
-            && parts.iter().all(|(_, part)| part.services.is_empty())
-            && parts.iter().any(|(node, _)| !files.contains_key(node))
+        parts.iter().any(|(node, _)| !files.contains_key(node))
             && !self.layouts_of(project).values().any(Layout::exists)
     }
 

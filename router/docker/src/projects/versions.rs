@@ -121,7 +121,7 @@ impl Driver {
         let path = format!("/containers/json?all=true&filters={filters}");
         let containers: Vec<Container> = engine.get(&path).await?;
 
-        let changes = async || -> Result<_, ApiError> {
+        let changes = async |limit: usize| -> Result<_, ApiError> {
             let mut changes = BTreeMap::new();
             for (service, wanted) in &request.services {
                 let subject = Subject {
@@ -134,16 +134,19 @@ impl Driver {
                 let own = all.find(|one| one.labels.get(COMPOSE_SERVICE_LABEL) == Some(service));
                 let next = self.next_version(&engine, &subject, own).await?;
                 changes.extend(next.map(|next| (service.clone(), next)));
+                if changes.len() == limit {
+                    break;
+                }
             }
             Ok(changes)
         };
-        if changes().await?.is_empty() {
+        if changes(1).await?.is_empty() {
             return Ok(());
         }
 
         // Two hosts with the same new settings must not give them different ids.
         self.in_turn(project, async {
-            let changes = changes().await?;
+            let changes = changes(usize::MAX).await?;
             self.store(|state| match state.projects.held().get(project).cloned() {
                 Some(mut held) => {
                     held.versions.extend(changes);

@@ -38,6 +38,10 @@ impl ExposureRequest {
     /// against one at all addresses, because that is how users divide a port.
     pub fn taken(&self, view: &View) -> Vec<TakenPort> {
         let container = self.container(view);
+        if container.published_ports().is_empty() {
+            return Vec::new();
+        }
+
         let table = predicted(view, view.me);
         let running = view
             .own_endpoints()
