@@ -186,6 +186,8 @@ pub(crate) enum Command {
     Detach(DetachArgs),
     /// Run a command with its own address on the network
     Run(RunArgs),
+    /// Build a Compose project here, send it to its hosts, and roll it out
+    Deploy(Box<crate::deploy::DeployArgs>),
     /// Run Docker Compose with the project's networks on all hosts
     Compose(crate::compose::ComposeArgs),
     /// Stop a container of this host after its services have stopped using it
@@ -233,6 +235,9 @@ pub(crate) enum Inner {
     /// Web server and client of `weft demo`.
     #[command(name = crate::demo::PART, subcommand)]
     DemoPart(crate::demo::Part),
+    /// The part of `weft deploy` on a host.
+    #[command(name = crate::deploy::RECEIVER)]
+    DeployReceiver,
     /// The part of `weft run` inside the new namespace.
     #[command(name = run::INSIDE)]
     RunInside(run::InsideArgs),
@@ -262,6 +267,7 @@ impl Inner {
         let names = [
             weft_daemon::background::COMMAND,
             crate::demo::PART,
+            crate::deploy::RECEIVER,
             run::INSIDE,
             weft_docker::COMMAND,
             weft_docker::FORGET,

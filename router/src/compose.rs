@@ -11,6 +11,7 @@
 //! | `exposure.rs` | notes on ports that open on public hosts |
 //! | `update.rs`, `replicas.rs`, `docker.rs` | drains and replaces running containers |
 //! | `rollback.rs` | restores the previous version after a failed update |
+//! | `restart_policy.rs` | the policy that `weft deploy` adds |
 //! | `vips.rs` | virtual IPs for `endpoint_mode: vip` |
 //! | `start.rs`, `orphans.rs`, `resume.rs`, `stop.rs`, `vacate.rs`, `release.rs`, `list.rs` | the commands |
 
@@ -24,6 +25,7 @@ mod orphans;
 mod program;
 mod release;
 mod replicas;
+mod restart_policy;
 mod resume;
 mod rollback;
 mod start;
@@ -44,7 +46,7 @@ use weft_client::Client;
 use weft_compose::arguments::{Arguments, StartKind, Verb};
 use weft_host::config::typed::{self, TimeError};
 
-use program::Compose;
+pub(crate) use program::Compose;
 use update::ComposeFailed;
 use waiting::Deferred;
 
@@ -70,18 +72,8 @@ Examples:
   weft compose ps                 on any host; with --json for programs
   weft compose release            back to bridges")]
 pub(crate) struct ComposeArgs {
-    /// How long to wait for services on other hosts, and for new replicas to serve
-    #[arg(long, value_name = "TIME", default_value = "2m", value_parser = parse_timeout)]
-    dependency_timeout: Duration,
-    /// Also move containers of other projects that are in this project's networks
-    #[arg(long)]
-    move_all: bool,
-    /// Move containers from bridges even if this host's firewall then closes their ports
-    #[arg(long)]
-    close_ports: bool,
-    /// Go on although the command could split or lose data in these ways
-    #[arg(long, value_name = "CODE", value_delimiter = ',')]
-    accept: Vec<weft_compose::plan::Risk>,
+    #[command(flatten)]
+    own: OwnFlags,
     /// Arguments for Docker Compose
     #[arg(
         required = true,
@@ -89,7 +81,37 @@ pub(crate) struct ComposeArgs {
         allow_hyphen_values = true,
         value_name = "ARGS"
     )]
-    words: Vec<OsString>,
+    pub(crate) words: Vec<OsString>,
+}
+
+/// The flags that Compose lacks. `weft deploy` passes them on.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct OwnFlags {
+    /// How long to wait for services on other hosts, and for new replicas to serve
+    #[arg(long, value_name = "TIME", default_value = "2m", value_parser = parse_timeout)]
+    dependency_timeout: Duration,
+    /// Also move containers of other projects that are in this project's networks
+    #[arg(long)]
+    move_all: bool,
+    /// Move containers from bridges even if the host's firewall then closes their ports
+    #[arg(long)]
+    close_ports: bool,
+    /// Go on although the command could split or lose data in these ways
+    #[arg(long, value_name = "CODE", value_delimiter = ',')]
+    pub(crate) accept: Vec<weft_compose::plan::Risk>,
+}
+
+impl OwnFlags {
+    pub(crate) fn words(&self) -> Vec<String> {
+        let mut words = vec![format!(
+            "--dependency-timeout={}ms",
+            self.dependency_timeout.as_millis()
+        )];
+        words.extend(self.move_all.then(|| "--move-all".to_owned()));
+        words.extend(self.close_ports.then(|| "--close-ports".to_owned()));
+        words.extend(self.accept.iter().map(|risk| format!("--accept={risk}")));
+        words
+    }
 }
 
 impl ComposeArgs {
@@ -101,6 +123,16 @@ impl ComposeArgs {
             Verb::Start(StartKind::Up) => arguments.has(&["-d", "--detach", "--wait"]),
             verb => verb == Verb::Resume,
         }
+    }
+
+    /// Whether the command prints lines about a host's containers, and perhaps never ends.
+    pub(crate) fn only_prints(&self) -> bool {
+        let arguments = Arguments::read(&self.words);
+        arguments.verb() == Verb::Local
+            && ["logs", "events"]
+                .iter()
+                .any(|verb| arguments.command[0] == *verb)
+            && !arguments.has(&["--json"])
     }
 
     /// Whether the command can restart replicas, and then ends.
@@ -139,7 +171,7 @@ fn run_verb(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCode> {
     if matches!(arguments.verb(), Verb::Resume | Verb::Local)
         && let Some((project, state)) = elsewhere::report(&arguments, &compose, client)
     {
-        let timeout = args.dependency_timeout;
+        let timeout = args.own.dependency_timeout;
         if let Some(state) = &state {
             elsewhere::check_reach(client, &project, &arguments, state)?;
         }
@@ -161,7 +193,7 @@ fn run_verb(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCode> {
         Verb::Start(kind) => return start::start(args, &arguments, kind, &compose, client),
         Verb::Release => Some(release::release(
             &arguments,
-            args.move_all,
+            args.own.move_all,
             &compose,
             client,
         )?),

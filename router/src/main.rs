@@ -14,6 +14,7 @@ mod closed_ports;
 mod compose;
 mod consent;
 mod demo;
+mod deploy;
 mod doctor;
 mod process;
 mod remote;

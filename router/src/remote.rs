@@ -13,7 +13,9 @@ mod copies;
 mod entrance;
 mod host;
 mod invitation;
+mod merged;
 mod program;
+mod rollout;
 mod run;
 mod shell;
 mod ssh;
@@ -22,25 +24,28 @@ mod upgrade;
 
 use anyhow::bail;
 
-use host::Host;
-use ssh::Ssh;
-
 use crate::show::{or_dash, table};
 
 pub(crate) use addresses::{FOR_VARIABLE, VIA_VARIABLE};
 pub(crate) use copies::Copies;
-pub(crate) use host::PROGRAMS;
-pub(crate) use run::{
+pub(crate) use host::{Host, PROGRAMS};
+pub(crate) use merged::merge;
+pub(crate) use rollout::{
     AWAITS_REPLICAS_VARIABLE, DEFERRED_STATUS, LATER_HOSTS_VARIABLE, MAY_DEFER_VARIABLE,
-    NEXT_STAGE_STATUS, ROLLBACK_STATUS, ROLLBACK_VARIABLE, ROLLOUT_VARIABLE, RunRequest,
-    STAGE_VARIABLE, run,
+    NEXT_STAGE_STATUS, PREVIEW_VARIABLE, ROLLBACK_STATUS, ROLLBACK_VARIABLE, ROLLOUT_VARIABLE,
+    Rollout, SELECTION_VARIABLE, STAGE_VARIABLE, selected_services,
 };
+pub(crate) use run::{Piped, RunRequest, run};
+pub(crate) use ssh::{Ssh, last_words};
 pub(crate) use up::{Row, UpRequest, up};
 pub(crate) use upgrade::{UpgradeArgs, upgrade};
 
 /// Connects to each host. One after the other, because ssh may ask questions. Returns the names of
 /// hosts that can't be reached.
-fn connect<'a>(ssh: &'a Ssh, names: &[String]) -> anyhow::Result<(Vec<Host<'a>>, Vec<String>)> {
+pub(crate) fn connect<'a>(
+    ssh: &'a Ssh,
+    names: &[String],
+) -> anyhow::Result<(Vec<Host<'a>>, Vec<String>)> {
     check_names(names)?;
 
     let mut hosts = Vec::new();

@@ -97,6 +97,11 @@ impl Client {
         }
     }
 
+    /// Whether this machine certainly has no socket of a daemon.
+    pub fn has_no_socket(&self) -> bool {
+        self.socket.try_exists().is_ok_and(|exists| !exists)
+    }
+
     pub fn get<T: DeserializeOwned>(&self, route: &Get<T>) -> Result<T, ClientError> {
         self.call(Method::GET, &route.path, Bytes::new())
     }

@@ -7,6 +7,7 @@
 //! | `keys.rs`, `templates.rs` | keys and templates of the file that have no effect |
 //! | `findings.rs`, `renumber.rs`, `override_file.rs` | the report, with an override file that would work |
 //! | `plan.rs`, `leaving.rs` | what a command changes in the layout, and which services start here |
+//! | `preview.rs` | a plan that changes nothing, for `weft deploy` |
 //! | `constraints.rs`, `definitions.rs`, `storage.rs`, `volumes.rs`, `mounts.rs` | what the file says about hosts and data |
 //! | `dependencies.rs`, `verdict.rs` | which services on other hosts to wait for, and until when |
 //! | `replicas.rs`, `start_first.rs` | which containers to drain, and whether a new one may run beside the old one |
@@ -35,6 +36,7 @@ pub mod mounts;
 pub mod networks;
 pub mod override_file;
 pub mod plan;
+pub mod preview;
 mod renumber;
 pub mod replicas;
 pub mod rollback;

@@ -275,6 +275,16 @@ impl Model {
         needs.any(|dependency| dependency.condition == Condition::Completed)
     }
 
+    /// Whether a service lacks a restart policy, and is to get one once it is known to keep running.
+    /// Only the files of `weft deploy` ask for that.
+    pub fn needs_restart_policy(&self, name: &str) -> bool {
+        let service = &self.services[name].source;
+        self.source["x-weft"]["deployed"] == true
+            && service["restart"].is_null()
+            && service["deploy"]["restart_policy"].is_null()
+            && !self.is_job(name)
+    }
+
     /// Returns the name of a service's image. Compose names a built one after the service.
     pub fn image_of(&self, name: &str) -> String {
         let image = self.services[name].source["image"].as_str();
@@ -390,7 +400,7 @@ impl Service {
 
     /// Whether the file shows that the service is no job. The state of its containers does not say
     /// whether they have finished or were stopped.
-    pub(crate) fn is_server(&self) -> bool {
+    pub fn is_server(&self) -> bool {
         let restart = self.rest.get("restart").and_then(Value::as_str);
         let policy = self.source["deploy"]["restart_policy"].as_object();
         let always_restarts = matches!(restart, Some("always" | "unless-stopped"))

@@ -149,6 +149,15 @@ impl Step {
             .is_none_or(|hosts| hosts.contains(host))
     }
 
+    pub(crate) fn has_data(&self) -> bool {
+        self.data == Data::Own
+    }
+
+    /// Returns the other hosts that have the service.
+    pub(crate) fn others(&self) -> impl Iterator<Item = &NodeName> {
+        self.hosts.names()
+    }
+
     /// Returns the other hosts that have the service, or else those that the file permits.
     pub fn other_hosts(&self) -> String {
         match &self.allowed {

@@ -24,6 +24,7 @@ pub struct Container {
     /// Id of the image.
     pub image: String,
     config: Config,
+    host_config: serde_json::Value,
     restart_count: u64,
     pub state: State,
     pub mounts: Vec<Mounted>,
@@ -97,6 +98,11 @@ impl Container {
     pub fn project_directory(&self) -> &str {
         let label = self.config.labels.get(DIRECTORY_LABEL);
         label.map_or(".", String::as_str)
+    }
+
+    pub fn has_restart_policy(&self) -> bool {
+        let name = self.host_config["RestartPolicy"]["Name"].as_str();
+        name.is_some_and(|name| !["", "no"].contains(&name))
     }
 
     /// Returns the time of its last start, if it runs.

@@ -27,7 +27,7 @@ use super::{
     members, mesh, multicast, policy, port, ready, report, service, tap, ui, why,
 };
 use super::{apply, config, install, run, status};
-use crate::{closed_ports, compose, demo, doctor, remote, show};
+use crate::{closed_ports, demo, deploy, doctor, remote, show};
 
 pub(crate) fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
     match &cli.command {
@@ -46,6 +46,7 @@ pub(crate) fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
             }
             return install::run(args).map(done);
         }
+        Command::Deploy(args) => return deploy::run(args, &cli.on),
         Command::Upgrade(args) => {
             if args.on.is_empty() {
                 need_root("weft upgrade without --on")?;
@@ -117,7 +118,7 @@ pub(crate) fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
             };
             demo::run(&options).map(done)
         }
-        Command::Compose(args) => compose::run(&args, &environment.client()?),
+        Command::Compose(args) => deploy::compose(&args, &environment.client()?),
         Command::Why(args) => why::why(args, &environment.client()?),
         Command::Ui(args) => ui::ui(&args, environment.client()?),
         Command::Bench(args) => bench::bench(args, &environment.client()?),
@@ -134,6 +135,14 @@ fn is_absent(config: Option<&Path>) -> bool {
 pub(crate) fn execute_inner(command: &Inner) -> anyhow::Result<ExitCode> {
     match command {
         Inner::Background => run_daemon(),
+        Inner::DeployReceiver => {
+            let environment = Environment {
+                file: FileConfig::directories(None),
+                file_flag: None,
+                run_dir_flag: None,
+            };
+            deploy::receive(&environment.client()?).map(done)
+        }
         Inner::RunInside(args) => run::inside(args),
         Inner::DemoPart(part) => demo::run_part(part).map(done),
         Inner::DockerDoor => weft_docker::serve().map(done),

@@ -14,7 +14,7 @@ const INDENT: &str = "      ";
 /// Headings of `weft --help` with their commands. docs/reference.md has the same groups.
 pub(super) const GROUPS: [(&str, &str); 7] = [
     ("Cluster", "up config token node down reset"),
-    ("Containers", "compose run attach detach ps stop"),
+    ("Containers", "deploy compose run attach detach ps stop"),
     (
         "Networking",
         "service port network policy dns multicast export apply",

@@ -10,13 +10,13 @@ use super::environment::read_input;
 use super::policy::PolicyCommand;
 use super::{Cli, Command, NodeCommand, commands};
 use crate::consent::confirm;
-use crate::remote;
+use crate::{deploy, remote};
 
 /// `words` is the command line that `cli` was read from.
 pub(crate) fn execute(cli: Cli, mut words: Vec<OsString>) -> anyhow::Result<ExitCode> {
     let has_own_meaning = matches!(
         cli.command,
-        Command::Up(_) | Command::Upgrade(_) | Command::Ui(_)
+        Command::Up(_) | Command::Upgrade(_) | Command::Ui(_) | Command::Deploy(_)
     );
     if cli.on.is_empty() || has_own_meaning {
         return commands::execute(cli);
@@ -26,6 +26,14 @@ pub(crate) fn execute(cli: Cli, mut words: Vec<OsString>) -> anyhow::Result<Exit
     words.remove(0);
     if hosts.len() > 1 && has_binary_output(&cli.command) {
         bail!("the binary outputs of several hosts can't be joined; give --on one host");
+    }
+
+    if let Command::Compose(args) = &cli.command {
+        let at = words.len() - args.words.len();
+        words.splice(at..at, deploy::project_flag(args));
+        if hosts.len() > 1 && args.only_prints() {
+            return deploy::merged(&hosts, &words);
+        }
     }
 
     // A file to apply is on this machine.

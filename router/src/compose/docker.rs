@@ -43,6 +43,10 @@ pub(super) fn project_directories(project: &str) -> Result<Vec<String>> {
     Ok(known.map(str::to_owned).collect())
 }
 
+pub(super) fn set_restart_policy(ids: &[&str], policy: &str) -> Result<()> {
+    output(&[&["update", "--restart", policy], ids].concat()).map(drop)
+}
+
 pub(super) fn has_image(name: &str) -> bool {
     output(&["image", "inspect", "--format={{.Id}}", "--", name]).is_ok()
 }

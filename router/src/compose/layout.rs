@@ -1,9 +1,8 @@
 //! Makes the plan of a command, gets the user's consent, and states the new layout.
 
-use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use weft_client::{Client, routes};
 use weft_compose::arguments::{Arguments, StartKind};
 use weft_compose::constraints;
@@ -11,6 +10,7 @@ use weft_compose::definitions::digest;
 use weft_compose::dependencies::awaited;
 use weft_compose::model::Model;
 use weft_compose::plan::{Decision, Plan, Request};
+use weft_compose::preview::{Earlier, Preview, assume};
 use weft_compose::storage::storage_ids;
 use weft_compose::verdict::{Verdict, verdict};
 use weft_model::compose::{FactsRequest, PlanRequest, ProjectFacts, ProjectState, Statement};
@@ -18,7 +18,7 @@ use weft_model::objects::Turn;
 
 use super::list::project_state;
 use super::turn::OwnTurn;
-use crate::consent::confirm;
+use crate::consent::accept;
 use crate::show;
 
 /// Other commands keep the turn only while they plan.
@@ -77,12 +77,26 @@ impl<'a> Settler<'a> {
 
             // The answer may take long, and the layout may change meanwhile.
             drop(turn);
-            self.ask(&plan)?;
+            accept(&plan.refusals, "weft compose", self.arguments.is_dry_run())?;
             request
                 .accepted
                 .extend(plan.refusals.iter().map(|one| one.risk));
             (plan, state) = self.plan(request)?;
         }
+    }
+
+    /// Returns the plan after those of earlier hosts, and changes nothing.
+    pub(super) fn preview(&self, request: &mut Request<'a>, earlier: &Earlier) -> Result<Preview> {
+        let mut state = project_state(self.client, &self.model.name)?;
+        assume(&mut state, earlier);
+        self.note_constraints(request, &state);
+
+        let mut plan = request.plan(self.model, &state)?;
+        if !plan.placements.is_empty() {
+            request.facts = Some(self.facts(request)?);
+            plan = request.plan(self.model, &state)?;
+        }
+        Ok(Preview::of(&plan, self.model, &state))
     }
 
     fn plan(&self, request: &Request<'a>) -> Result<(Plan<'a>, ProjectState)> {
@@ -108,28 +122,6 @@ impl<'a> Settler<'a> {
                 eprintln!("weft: note: {note}");
             }
         }
-    }
-
-    /// Fails unless a user at a terminal accepts all refusals. `--yes` does not, because it is typed
-    /// out of habit.
-    fn ask(&self, plan: &Plan<'_>) -> Result<()> {
-        let mut codes = Vec::new();
-        for refusal in &plan.refusals {
-            eprintln!("weft: {}", refusal.text);
-            let code = refusal.risk.to_string();
-            if !codes.contains(&code) {
-                codes.push(code);
-            }
-        }
-
-        let has_terminal = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
-        if !has_terminal || self.arguments.is_dry_run() {
-            bail!(
-                "nothing was changed; to do it anyway: weft compose --accept {} ...",
-                codes.join(",")
-            );
-        }
-        confirm("Do it anyway?", false)
     }
 
     fn state(&self, plan: &Plan<'_>, state: &ProjectState) -> Result<()> {

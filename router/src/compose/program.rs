@@ -1,6 +1,5 @@
 //! Runs the real Compose.
 
-use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
@@ -9,6 +8,7 @@ use std::os::unix::fs::FileTypeExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Output, Stdio};
+use std::sync::OnceLock;
 
 use anyhow::{Context, Result, anyhow, bail};
 use nix::sys::memfd::{MFdFlags, memfd_create};
@@ -28,14 +28,14 @@ const INSTALL: &str =
     "install Docker's package docker-compose-plugin, or docker-compose of Debian 13";
 
 /// Compose with the user's flags for the project.
-pub(super) struct Compose {
+pub(crate) struct Compose {
     /// `docker compose` or `docker-compose`.
     program: &'static [&'static str],
     global: Vec<OsString>,
     /// Copy of standard input if the file is read from there, because Compose runs several times.
     input: Option<File>,
     /// The project with all profiles, once Compose has read it.
-    complete_model: OnceCell<Model>,
+    complete_model: OnceLock<Model>,
 }
 
 /// Compose has refused a command, and has said why.
@@ -93,7 +93,7 @@ fn succeeds(words: &[&str]) -> bool {
 }
 
 impl Compose {
-    pub(super) fn find(arguments: &Arguments) -> Result<Self> {
+    pub(crate) fn find(arguments: &Arguments) -> Result<Self> {
         let own = docker_config().join("cli-plugins");
         let mut directories = PLUGIN_DIRECTORIES
             .iter()
@@ -126,12 +126,16 @@ impl Compose {
             program,
             global: arguments.global.clone(),
             input,
-            complete_model: OnceCell::new(),
+            complete_model: OnceLock::new(),
         })
     }
 
     /// `otherwise` is standard input unless that has the file.
-    fn command(&self, words: &[impl AsRef<OsStr>], otherwise: Stdio) -> io::Result<Command> {
+    pub(crate) fn command(
+        &self,
+        words: &[impl AsRef<OsStr>],
+        otherwise: Stdio,
+    ) -> io::Result<Command> {
         let mut command = Command::new(self.program[0]);
         command
             .args(&self.program[1..])

@@ -60,7 +60,7 @@ pub(super) fn resume(
     let waiter = Waiter {
         client,
         project: &model.name,
-        timeout: args.dependency_timeout,
+        timeout: args.own.dependency_timeout,
         versions: None,
     };
     for name in services {

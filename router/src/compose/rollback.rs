@@ -16,7 +16,8 @@ use super::program::{Compose, docker_config};
 use super::update::ComposeFailed;
 use super::waiting::Deferred;
 use crate::remote::{
-    MAY_DEFER_VARIABLE, ROLLBACK_STATUS, ROLLBACK_VARIABLE, ROLLOUT_VARIABLE, STAGE_VARIABLE,
+    MAY_DEFER_VARIABLE, ROLLBACK_STATUS, ROLLBACK_VARIABLE, ROLLOUT_VARIABLE, SELECTION_VARIABLE,
+    STAGE_VARIABLE, selected_services,
 };
 
 /// Set for the command that restores a version. Its file names the image by id, and so looks new.
@@ -93,6 +94,7 @@ fn guarded(arguments: &Arguments, compose: &Compose, model: &Model) -> Result<Ve
         [] => compose.enabled_services(model)?.unwrap_or_default(),
         operands => operands.to_vec(),
     };
+    let named = selected_services().unwrap_or(named);
     let is_alone = arguments.has(&["--no-deps"]);
     let all = model.closure(&named, &|name| {
         is_alone && !named.iter().any(|one| one == name)
@@ -147,6 +149,7 @@ fn restore(project: &str, services: &[String], rollout: &str) -> Result<()> {
             MAY_DEFER_VARIABLE,
             ROLLBACK_VARIABLE,
             ROLLOUT_VARIABLE,
+            SELECTION_VARIABLE,
             STAGE_VARIABLE,
         ] {
             command.env_remove(variable);

@@ -35,7 +35,7 @@ use super::update::{Prepared, Update};
 use super::versions::Versions;
 use super::vips;
 use super::waiting::{Waiter, whereabouts};
-use crate::remote::LATER_HOSTS_VARIABLE;
+use crate::remote::{LATER_HOSTS_VARIABLE, PREVIEW_VARIABLE, selected_services};
 use crate::show;
 
 /// Time that containers may take to stop when they move, besides the usual timeout.
@@ -101,6 +101,7 @@ pub(super) fn start(
     model.drop_disabled_dependencies(&enabled, &named);
     model.separate_providers();
 
+    let enabled = selected_services().unwrap_or(enabled);
     let selected = if named.is_empty() {
         model
             .services
@@ -132,7 +133,7 @@ pub(super) fn start(
             .and_then(|text| text.parse().ok())
             .unwrap_or(0),
         facts: None,
-        accepted: args.accept.iter().copied().collect(),
+        accepted: args.own.accept.iter().copied().collect(),
         new_id: rand::random(),
     };
 
@@ -173,7 +174,7 @@ impl<'a> Start<'a> {
         let (mut project, findings) = examine(self.model, &engine, &checked);
         report(&findings, self.arguments)?;
 
-        if !self.args.close_ports {
+        if !self.args.own.close_ports {
             let moving = self.services_of(moved.values().copied());
             exposure::check_move(self.client, self.model, &engine, moving)?;
         }
@@ -190,6 +191,14 @@ impl<'a> Start<'a> {
             );
             let taken = exposure::taken(self.client, self.model, &engine, name)?;
             request.taken_ports.insert(name, taken);
+        }
+
+        if let Ok(earlier) = std::env::var(PREVIEW_VARIABLE) {
+            let preview = self
+                .settler()
+                .preview(&mut request, &serde_json::from_str(&earlier)?)?;
+            show::line(&serde_json::to_string(&preview)?);
+            return Ok(ExitCode::SUCCESS);
         }
 
         let (plan, state) = self.settler().settle(&mut request)?;
@@ -232,7 +241,8 @@ impl<'a> Start<'a> {
             false => &request.selected,
         };
         let done = scaled.update(&plan).run_stage(all, &request.selected)?;
-        match plan.elsewhere.is_empty() && done.is_empty() && counts.is_empty() {
+        let is_whole = plan.elsewhere.is_empty() && selected_services().is_none();
+        match is_whole && done.is_empty() && counts.is_empty() {
             true => scaled.start_alone(&request, &plan),
             false => scaled.start_beside_others(&request, &plan, &state, &done),
         }
@@ -246,7 +256,9 @@ impl<'a> Start<'a> {
             client: self.client,
             model: self.model,
             here: plan.lasting(),
-            timeout: self.wait_timeout().unwrap_or(self.args.dependency_timeout),
+            timeout: self
+                .wait_timeout()
+                .unwrap_or(self.args.own.dependency_timeout),
             versions: Versions {
                 client: self.client,
                 model: self.model,
@@ -351,7 +363,7 @@ impl<'a> Start<'a> {
             project,
             config_hashes: BTreeMap::new(),
             dependencies: BTreeMap::new(),
-            move_all: self.args.move_all,
+            move_all: self.args.own.move_all,
         };
         if !moved.is_empty() {
             let names: Vec<&str> = moved.keys().copied().collect();
@@ -428,7 +440,7 @@ impl<'a> Start<'a> {
             let waiter = Waiter {
                 client: self.client,
                 project: &self.model.name,
-                timeout: self.args.dependency_timeout,
+                timeout: self.args.own.dependency_timeout,
                 versions: Some(&update.versions),
             };
 
@@ -491,7 +503,7 @@ impl<'a> Start<'a> {
         let waiter = Waiter {
             client: self.client,
             project: &self.model.name,
-            timeout: timeout.unwrap_or(self.args.dependency_timeout),
+            timeout: timeout.unwrap_or(self.args.own.dependency_timeout),
             versions: None,
         };
         // Compose has used a part of `--wait-timeout`.

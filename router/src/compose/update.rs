@@ -29,6 +29,7 @@ use weft_model::objects::Turn;
 use super::docker;
 use super::program::Compose;
 use super::replicas::{Replicas, is_awaited};
+use super::restart_policy;
 use super::rollback::is_restoring;
 use super::turn::OwnTurn;
 use super::versions::Versions;
@@ -476,6 +477,7 @@ impl<'a> Update<'a> {
         let is_needed_job = self.model.is_job(name) && self.arguments.operands.is_empty();
         let is_wanted = is_needed_job
             || is_awaited()
+            || self.model.needs_restart_policy(name)
             || stated_monitor(service).is_some()
             || rollback::is_requested(service);
         is_wanted && self.starts() && self.is_detached() && !self.arguments.is_dry_run()
@@ -495,7 +497,11 @@ impl<'a> Update<'a> {
         }
 
         let ids = docker::containers(&self.model.name, name)?;
-        replicas.await_serving(&ids, ids.len(), monitor(&self.model.services[name]))
+        replicas.await_serving(&ids, ids.len(), monitor(&self.model.services[name]))?;
+        match self.model.needs_restart_policy(name) {
+            true => restart_policy::add(&ids),
+            false => Ok(()),
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use anyhow::{Context, bail};
 use serde::Deserialize;
 use weft_daemon::service::{FLAGS, FlagsFile};
 use weft_host::config::DEFAULT_STATE_DIR;
+use weft_model::command;
 use weft_model::control::{self, Readiness};
 use weft_model::shell::quoted;
 
@@ -49,8 +50,8 @@ enum Root {
     SudoWith(String),
 }
 
-pub(super) struct Host<'a> {
-    pub(super) name: String,
+pub(crate) struct Host<'a> {
+    pub(crate) name: String,
     pub(super) shell: Shell<'a>,
     root: Root,
     /// Processor, as `uname -m` names it.
@@ -109,7 +110,7 @@ impl Status {
 }
 
 impl<'a> Host<'a> {
-    pub(super) fn connect(ssh: &'a Ssh, name: &str) -> anyhow::Result<Self> {
+    pub(crate) fn connect(ssh: &'a Ssh, name: &str) -> anyhow::Result<Self> {
         let mut host = Self::examine(ssh, name)?;
         host.ask_for_password()?;
         Ok(host)
@@ -211,8 +212,23 @@ impl<'a> Host<'a> {
         output_of(output)
     }
 
+    /// Returns the path of the installed program, or says how to install it.
+    pub(super) fn program(&self) -> anyhow::Result<&str> {
+        self.weft.as_deref().with_context(|| {
+            format!(
+                "weft is not installed there; to install it: {}",
+                command!("weft up --on {}", self.name)
+            )
+        })
+    }
+
+    /// Whether weft is installed.
+    pub(crate) fn has_weft(&self) -> bool {
+        self.weft.is_some()
+    }
+
     /// Runs weft with these arguments.
-    pub(super) fn weft(&self, args: &str, input: &[u8]) -> anyhow::Result<String> {
+    pub(crate) fn weft(&self, args: &str, input: &[u8]) -> anyhow::Result<String> {
         self.weft_with("", args, input)
     }
 

@@ -1,9 +1,8 @@
 //! `weft --on HOSTS COMMAND`: runs any command with the weft of other hosts.
 
-use std::collections::VecDeque;
 use std::ffi::OsString;
-use std::io::{self, BufRead, BufReader, IsTerminal, Read};
-use std::process::{ExitCode, Output, Stdio};
+use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
+use std::process::{Child, ChildStdin, ChildStdout, Command, ExitCode, Output, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
@@ -11,10 +10,10 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use serde::Serialize;
 use serde_json::Value;
-use weft_model::command;
 use weft_model::shell::quoted;
 
 use super::host::Host;
+use super::rollout::Rollout;
 use super::shell::skip_greeting;
 use super::ssh::Ssh;
 use crate::show;
@@ -30,27 +29,6 @@ const WATCH: &str = concat!(
     r#"exec "$@""#
 );
 
-/// Set for a command that may end with [`DEFERRED_STATUS`] instead of waiting for another host.
-pub(crate) const MAY_DEFER_VARIABLE: &str = "WEFT_MAY_DEFER";
-/// The number of hosts on which the command has not run yet, so that this one leaves them their share.
-pub(crate) const LATER_HOSTS_VARIABLE: &str = "WEFT_LATER_HOSTS";
-/// Set for a command that must not end before the containers that it has started serve.
-pub(crate) const AWAITS_REPLICAS_VARIABLE: &str = "WEFT_AWAITS_REPLICAS";
-/// `EX_TEMPFAIL` of sysexits.h: the command is to run again after the other hosts.
-pub(crate) const DEFERRED_STATUS: u8 = 75;
-/// Number of the stage whose part a command is to do, from 0. A command that ignores it does all.
-pub(crate) const STAGE_VARIABLE: &str = "WEFT_STAGE";
-/// The command is to run again with the next stage, once all hosts have finished this one.
-pub(crate) const NEXT_STAGE_STATUS: u8 = 76;
-/// A random number that all runs of one command on several hosts share.
-pub(crate) const ROLLOUT_VARIABLE: &str = "WEFT_ROLLOUT";
-/// The command has failed, and the hosts that it has changed are to undo that.
-pub(crate) const ROLLBACK_STATUS: u8 = 77;
-/// Set for a command that is only to undo the changes of its earlier runs.
-pub(crate) const ROLLBACK_VARIABLE: &str = "WEFT_ROLLBACK";
-/// How often a host may defer before it has to wait. A round starts one level of dependencies.
-const MAX_DEFERRALS: usize = 8;
-
 pub(crate) struct RunRequest {
     pub(crate) hosts: Vec<String>,
     /// Arguments of weft.
@@ -58,9 +36,8 @@ pub(crate) struct RunRequest {
     /// Standard input for each host.
     pub(crate) input: Option<String>,
     pub(crate) json: bool,
-    /// The command understands [`MAY_DEFER_VARIABLE`] and [`STAGE_VARIABLE`].
+    /// As in [`Rollout`].
     pub(crate) can_defer: bool,
-    /// The command understands [`AWAITS_REPLICAS_VARIABLE`].
     pub(crate) restarts_replicas: bool,
 }
 
@@ -125,105 +102,45 @@ struct Row<'a> {
 pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
     super::check_names(&request.hosts)?;
     let replay = Replay::default();
-    let awaits = request
-        .restarts_replicas
-        .then(|| format!("{AWAITS_REPLICAS_VARIABLE}=1"));
+    let rollout = Rollout {
+        hosts: &request.hosts,
+        can_defer: request.can_defer,
+        restarts_replicas: request.restarts_replicas,
+    };
     if let [host] = &request.hosts[..] {
-        let switches = awaits.into_iter().collect();
+        let switches = rollout.awaiting().into_iter().collect();
         let output = run_on(host, request, &replay, switches).with_context(|| host.clone())?;
         return Ok(status_of(&output).into());
     }
 
-    let mut rows = Vec::new();
-    let mut status = 0;
-    let mut queue: VecDeque<_> = request.hosts.iter().map(|host| (host, 0)).collect();
-    let rollout = format!("{ROLLOUT_VARIABLE}={}", rand::random::<u64>());
-    let mut visited = Vec::new();
-    let mut stage = 0;
-    let mut next_stage = VecDeque::new();
-    loop {
-        if queue.is_empty() {
-            queue = std::mem::take(&mut next_stage);
-            stage += 1;
-        }
-        let Some((host, deferrals)) = queue.pop_front() else {
-            break;
-        };
-
-        if !request.json {
+    let mut outputs = vec![Value::Null; request.hosts.len()];
+    let outcome = rollout.run(|visit| {
+        let host = &request.hosts[visit.host];
+        if visit.is_rollback {
+            eprintln!("weft: rolling back on {host}");
+        } else if !request.json {
             show::line(&format!("==> {host} <=="));
         }
-        let may_defer = request.can_defer && !queue.is_empty() && deferrals < MAX_DEFERRALS;
-        visited.retain(|other| *other != host);
-        visited.push(host);
-        let mut switches: Vec<String> = awaits.iter().cloned().collect();
-        let later = request.hosts.len() - visited.len();
-        switches.extend([rollout.clone(), format!("{LATER_HOSTS_VARIABLE}={later}")]);
-        switches.extend(may_defer.then(|| format!("{MAY_DEFER_VARIABLE}=1")));
-        switches.extend(
-            request
-                .can_defer
-                .then(|| format!("{STAGE_VARIABLE}={stage}")),
-        );
-        let result = run_on(host, request, &replay, switches);
-        status = result.as_ref().map_or(1, status_of);
-        if may_defer && status == DEFERRED_STATUS {
-            queue.push_back((host, deferrals + 1));
-            continue;
+        let output = run_on(host, request, &replay, visit.switches)?;
+        if !visit.is_rollback {
+            outputs[visit.host] = json_of(&output.stdout);
         }
-        if request.can_defer && status == NEXT_STAGE_STATUS {
-            next_stage.push_back((host, 0));
-            continue;
-        }
+        Ok(status_of(&output))
+    });
 
-        if request.can_defer && status == ROLLBACK_STATUS {
-            status = 1;
-            roll_back(&visited[..visited.len() - 1], request, &replay, &rollout);
-        }
-
-        let error = result.as_ref().err().map(|error| format!("{error:#}"));
-        let output = result.map_or(Value::Null, |output| json_of(&output.stdout));
-        rows.push(Row {
-            host,
-            status,
-            output,
-            error: error.clone(),
-        });
-
-        if status != 0 {
-            let why = error.unwrap_or_else(|| format!("exit status {status}"));
-            let has_begun = stage > 0
-                || !next_stage.is_empty()
-                || queue.iter().any(|(_, deferrals)| *deferrals > 0);
-            let rest = next_stage.iter().chain(&queue);
-            let rest: Vec<&str> = rest.map(|(host, _)| host.as_str()).collect();
-            let verb = if has_begun { "finish" } else { "run" };
-            match rest.join(",").as_str() {
-                "" => eprintln!("weft: {host}: {why}"),
-                rest => eprintln!("weft: {host}: {why}; the command did not {verb} on {rest}"),
-            }
-            break;
-        }
+    if let Some(failure) = &outcome.failure {
+        eprintln!("weft: {failure}");
     }
-
     if request.json {
-        show::data(true, &rows, |_| String::new());
+        let rows = outcome.ended.iter().map(|&(host, status)| Row {
+            host: &request.hosts[host],
+            status,
+            output: outputs[host].take(),
+            error: outcome.error.clone().filter(|_| status != 0),
+        });
+        show::data(true, &rows.collect::<Vec<_>>(), |_| String::new());
     }
-    Ok(status.into())
-}
-
-/// Undoes a command on these hosts, in the opposite order.
-fn roll_back(hosts: &[&String], request: &RunRequest, replay: &Replay, rollout: &str) {
-    for host in hosts.iter().rev() {
-        eprintln!("weft: rolling back on {host}");
-        let switches = vec![rollout.to_owned(), format!("{ROLLBACK_VARIABLE}=1")];
-        let why = match run_on(host, request, replay, switches) {
-            Ok(output) if output.status.success() => continue,
-            Ok(output) => format!("exit status {}", status_of(&output)),
-            Err(error) => format!("{error:#}"),
-        };
-        eprintln!("weft: warning: {host} may still run the new version: {why}");
-    }
+    Ok(outcome.ended.last().map_or(0, |(_, status)| *status).into())
 }
 
 /// `switches` are environment variables to set, each with its value.
@@ -236,39 +153,16 @@ fn run_on(
     let has_terminal = request.has_terminal();
     let ssh = Ssh::new()?;
     let mut host = Host::examine(&ssh, name)?;
-    let weft = host.weft.clone().with_context(|| {
-        format!(
-            "weft is not installed there; to install it: {}",
-            command!("weft up --on {}", name)
-        )
-    })?;
+    host.program()?;
     if !has_terminal {
         host.ask_for_password()?;
     }
 
-    let (sudo, password) = host.sudo();
-    let script = if has_terminal {
-        format!(r#"exec {sudo}"$@""#)
-    } else {
-        // sshd signals the end of a connection only through a terminal.
-        format!(r#"exec {sudo}sh -c {} "$PPID" "$@""#, quoted(WATCH))
-    };
-    let mut words = ["sh", "-c", &script, "sh"].map(OsString::from).to_vec();
     if has_terminal && !show::has_colours() {
         switches.push("NO_COLOR=1".to_owned());
     }
-    if !switches.is_empty() {
-        words.push("env".into());
-        words.extend(switches.into_iter().map(OsString::from));
-    }
-    words.push(weft.into());
-    words.extend(request.words.iter().cloned());
-
-    let input = piped_input(request, password, replay);
-    let mut command = match has_terminal {
-        true => host.shell.command(&encoded(&words), true),
-        false => host.shell.piped(&encoded(&words)),
-    };
+    let input = piped_input(request, host.sudo().1, replay);
+    let mut command = weft_command(&host, &request.words, switches, has_terminal)?;
     if input.is_some() {
         command.stdin(Stdio::piped());
     }
@@ -297,6 +191,62 @@ fn run_on(
         stdout,
         stderr: Vec::new(),
     })
+}
+
+/// Returns the ssh that runs the host's weft as root. Its input must begin with the password of
+/// [`Host::sudo`], and without a terminal its output must pass [`skip_greeting`].
+fn weft_command(
+    host: &Host<'_>,
+    arguments: &[OsString],
+    switches: Vec<String>,
+    has_terminal: bool,
+) -> Result<Command> {
+    let (sudo, _) = host.sudo();
+    let script = if has_terminal {
+        format!(r#"exec {sudo}"$@""#)
+    } else {
+        // sshd signals the end of a connection only through a terminal.
+        format!(r#"exec {sudo}sh -c {} "$PPID" "$@""#, quoted(WATCH))
+    };
+    let mut words = ["sh", "-c", &script, "sh"].map(OsString::from).to_vec();
+    if !switches.is_empty() {
+        words.push("env".into());
+        words.extend(switches.into_iter().map(OsString::from));
+    }
+    words.push(host.program()?.into());
+    words.extend_from_slice(arguments);
+
+    Ok(match has_terminal {
+        true => host.shell.command(&encoded(&words), true),
+        false => host.shell.piped(&encoded(&words)),
+    })
+}
+
+/// A host's weft, with a pipe for each of its streams. It ends with the connection.
+pub(crate) struct Piped {
+    /// The local ssh, which still has the standard error.
+    pub(crate) child: Child,
+    pub(crate) input: ChildStdin,
+    pub(crate) output: BufReader<ChildStdout>,
+}
+
+impl Piped {
+    pub(crate) fn start(host: &Host<'_>, arguments: &[OsString]) -> Result<Self> {
+        let mut command = weft_command(host, arguments, Vec::new(), false)?;
+        command.stdin(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().context("can't run ssh")?;
+
+        let pipes = child.stdin.take().zip(child.stdout.take());
+        let (mut input, output) = pipes.context("ssh has no pipes")?;
+        let mut output = BufReader::new(output);
+        input.write_all(host.sudo().1.as_bytes())?;
+        skip_greeting(&mut output)?;
+        Ok(Self {
+            child,
+            input,
+            output,
+        })
+    }
 }
 
 /// Copies to standard output without delay. ssh makes its standard error non-blocking, and after

@@ -17,7 +17,7 @@ const CLEAN_UP: &str = concat!(
 
 /// Directory of the control sockets for shared connections. These end with this value.
 #[derive(Debug)]
-pub(super) struct Ssh {
+pub(crate) struct Ssh {
     directory: PathBuf,
     /// Runs [`CLEAN_UP`], also if this process is killed. A connection that stayed would keep its
     /// command running, and this process's outputs open.
@@ -25,7 +25,7 @@ pub(super) struct Ssh {
 }
 
 impl Ssh {
-    pub(super) fn new() -> anyhow::Result<Self> {
+    pub(crate) fn new() -> anyhow::Result<Self> {
         // Paths of sockets are limited in length, so a long TMPDIR can't be used.
         let own = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
         let own = own
@@ -156,7 +156,7 @@ pub(super) fn destination(name: &str) -> anyhow::Result<Vec<String>> {
 }
 
 /// Returns the last line with text. Earlier ones are mostly about host keys.
-pub(super) fn last_words(output: &str) -> &str {
+pub(crate) fn last_words(output: &str) -> &str {
     let mut lines = output.lines().rev().map(str::trim);
     lines
         .find(|line| !line.is_empty())

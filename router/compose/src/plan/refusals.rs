@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
 use weft_model::NodeName;
 use weft_model::compose::HostFacts;
 use weft_model::objects::{Data, REPLICATED_LABEL, ServiceState};
@@ -19,7 +20,8 @@ use crate::volumes::split_volumes;
 use crate::warning::{joined, starting};
 
 /// The codes of `--accept`, which never change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Risk {
     /// Clients use two copies, each with its own data
     SecondCopy,
@@ -39,9 +41,15 @@ pub enum Risk {
     SplitVolume,
     /// A published port of this host changes to another application
     TakenPort,
+    /// `weft deploy` supersedes a host's file that differs from this machine's
+    HostFile,
+    /// `weft deploy` leaves a variable blank that has had a value
+    UnsetVariable,
+    /// `weft deploy --back` gives a service with data an earlier image
+    OldImage,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
     pub risk: Risk,
     /// The consequence of the command, and an alternative to it.
@@ -56,7 +64,7 @@ impl fmt::Display for Risk {
 }
 
 impl Risk {
-    fn because(self, text: String) -> Refusal {
+    pub fn because(self, text: String) -> Refusal {
         Refusal { risk: self, text }
     }
 }

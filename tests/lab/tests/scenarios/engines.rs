@@ -9,6 +9,7 @@ mod containerd;
 mod death;
 mod declared;
 mod demo;
+mod deploy;
 mod docker;
 mod ends;
 mod external;

@@ -15,7 +15,14 @@ pub(crate) struct Laptop(pub(crate) Server);
 
 impl Laptop {
     pub(crate) fn boot(host: &Host) -> Self {
-        let laptop = Server::boot(host);
+        Self::with_key(Server::boot(host))
+    }
+
+    pub(crate) fn with_docker(host: &Host) -> Self {
+        Self::with_key(Server::with_docker(host))
+    }
+
+    fn with_key(laptop: Server) -> Self {
         laptop.sh("install -d -m 700 /root/.ssh; ssh-keygen -qt ed25519 -N '' -f /root/.ssh/id_ed25519").ok();
         laptop.write("/root/.ssh/config", "StrictHostKeyChecking accept-new\n");
         Self(laptop)

@@ -1,0 +1,73 @@
+//! The first deployment of a project that already runs from a directory on its host.
+
+use super::{Site, fails};
+
+const FILE: &str = "
+x-weft: { hosts: [h1] }
+services:
+  db:
+    image: base
+    stop_signal: SIGKILL
+    environment: [PASSWORD]
+    volumes: ['./data:/data']
+    deploy: { update_config: { monitor: 1s } }
+  once: { image: base, entrypoint: [echo, once] }
+";
+
+#[test]
+fn project_keeps_its_directory_its_data_and_its_image() {
+    let site = Site::<1>::new("deploy-existing");
+    let [h1] = &site.servers;
+    h1.has_image("base", "production", 80);
+    h1.write("/root/shop/docker-compose.yml", FILE);
+    h1.write("/root/shop/.env", "PASSWORD=production");
+    h1.sh("cd /root/shop; weft compose up -d; echo order >data/rows")
+        .ok();
+    site.write("docker-compose.yml", FILE);
+
+    let before = site.starts();
+    let refusal = ["/root/shop", "./.env", "--accept host-file"];
+    fails(&site.sh("weft deploy"), &refusal);
+    site.write(".env", "PASSWORD=laptop");
+    fails(&site.sh("weft deploy"), &refusal);
+    assert_eq!(site.starts(), before);
+
+    site.write("production.env", "PASSWORD=production");
+    site.write(
+        "elsewhere.yml",
+        "x-weft: { hosts: [h1], directory: /opt/shop }",
+    );
+    let moving = "weft deploy --env-file production.env -f docker-compose.yml -f elsewhere.yml";
+    fails(
+        &site.sh(moving),
+        &["/root/shop/data", "--accept empty-data"],
+    );
+    h1.sh("cd /root/shop; weft compose down").ok();
+    fails(
+        &site.sh("weft deploy --env-file production.env"),
+        &["x-weft: { directory"],
+    );
+    h1.sh("cd /root/shop; weft compose up -d").ok();
+
+    let report = site.deploy("--env-file production.env");
+    assert_eq!(report["hosts"][0]["directory"], "/root/shop");
+    let read = "docker exec shop-db-1 sh -c 'echo $PASSWORD; cat /data/rows'
+        docker inspect -f '{{index .Config.Cmd 3}} {{.HostConfig.RestartPolicy.Name}}' shop-db-1
+        cd /root/shop; cat .env; echo; ls | xargs";
+    let expected = "production\norder\nproduction unless-stopped\nPASSWORD=production\ncompose.yaml data docker-compose.yml.old";
+    assert_eq!(h1.sh(read).ok(), expected);
+    let policy = h1
+        .sh("docker inspect -f '{{.HostConfig.RestartPolicy.Name}}' shop-once-1")
+        .ok();
+    assert!(["", "no"].contains(&policy.as_str()), "{policy}");
+
+    site.deploy("--env-file production.env");
+    h1.sh("echo '# urgent repair' >>/root/shop/compose.yaml")
+        .ok();
+    fails(
+        &site.sh("weft deploy --env-file production.env"),
+        &["./compose.yaml"],
+    );
+    site.deploy("--env-file production.env --accept host-file");
+    h1.sh("grep urgent /root/shop/compose.yaml.old").ok();
+}
