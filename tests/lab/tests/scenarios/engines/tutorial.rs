@@ -88,10 +88,12 @@ fn add_images(server: &Server) {
         .ok();
 }
 
-/// Runs a script in the laptop's home directory, with the variable that an earlier script has set.
+/// Runs a script with the directory and the variable that an earlier script has set.
 fn paste(laptop: &Laptop, script: &str) -> Out {
-    let variable = r#"trap 'echo "$HOSTS" >~/.hosts' EXIT; HOSTS=$(cat ~/.hosts 2>/dev/null || :)"#;
-    laptop.0.sh(&format!("cd; {variable}; exec 2>&1\n{script}"))
+    let variable = r#"trap 'echo "$HOSTS" >~/.hosts; pwd >~/.pwd' EXIT; HOSTS=$(cat ~/.hosts 2>/dev/null || :)"#;
+    laptop.0.sh(&format!(
+        "cd $(cat ~/.pwd 2>/dev/null); {variable}; exec 2>&1\n{script}"
+    ))
 }
 
 fn expect_output(lab: &Lab, laptop: &Laptop, script: &str, expected: &str) {
@@ -101,7 +103,7 @@ fn expect_output(lab: &Lab, laptop: &Laptop, script: &str, expected: &str) {
         output_matches(expected, &actual)
     };
     // A change reaches other hosts a moment later, so commands that only read are repeated.
-    let matches = match script.contains(" up ") {
+    let matches = match script.contains(" up ") || script.contains(" deploy") {
         true => attempt(),
         false => lab.becomes_true(30, attempt),
     };
@@ -135,7 +137,8 @@ fn commands_of_the_tutorial_print_what_it_shows() {
 
     let lab = Lab::new("tutorial");
     let subnet = lab.subnet("a");
-    let laptop = Laptop::boot(&lab.host("laptop", &lab.subnet("home")));
+    let laptop = Laptop::with_docker(&lab.host("laptop", &lab.subnet("home")));
+    add_images(&laptop.0);
     laptop
         .0
         .run(&["ln", "-sf", &Host::binary("weft"), "/usr/local/bin/weft"])
@@ -143,7 +146,6 @@ fn commands_of_the_tutorial_print_what_it_shows() {
     let mut servers = ["host1", "host2", "host3"].map(|name| {
         let cloud = lab.cloud(&format!("c-{name}"), &subnet, PRIVATE);
         let server = Server::with_docker(&cloud.host(&lab, name));
-        add_images(&server);
         // As in all scenarios: ESP depends on the kernel and its speed.
         server.write("/etc/weft/weft.toml", "esp = \"never\"\n");
         laptop.may_enter(&server, "root");
