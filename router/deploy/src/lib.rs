@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `settings.rs` | the key `x-weft`, and the hosts of a deployment |
 //! | `paths.rs` | which files are sent, and which belong to the hosts |
-//! | `images.rs` | where the image of a service comes from, and which layers a host lacks |
+//! | `origins.rs`, `images.rs` | where the image of a service comes from, and which layers a host lacks |
 //! | `version.rs`, `history.rs` | the file that the hosts get, and the versions that they keep |
 //! | `host.rs` | a host's directory and containers, and what changes there |
 //! | `refusals.rs` | deployments that could lose data, or leave a host behind |
@@ -12,6 +12,7 @@
 pub mod history;
 pub mod host;
 pub mod images;
+pub mod origins;
 pub mod paths;
 pub mod refusals;
 pub mod settings;

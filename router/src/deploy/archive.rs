@@ -164,12 +164,8 @@ pub(super) fn complete(
     let mut builder = Builder::new(to);
     for entry in tar::Archive::new(from).entries()? {
         let entry = entry?;
-        append(
-            &mut builder,
-            entry.path()?.into_owned(),
-            entry.size(),
-            entry,
-        )?;
+        let path = entry.path()?.into_owned();
+        append(&mut builder, path, entry.size(), entry)?;
     }
     if let Some((base, shared)) = base {
         base.append_layers(&mut builder, 0..shared)?;

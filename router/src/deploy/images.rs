@@ -7,7 +7,8 @@ use std::time::SystemTime;
 use anyhow::{Context, Result, bail};
 use weft_deploy::history::History;
 use weft_deploy::host::Container;
-use weft_deploy::images::{Image, Origin, Pin, Resolver};
+use weft_deploy::images::{Image, Pin};
+use weft_deploy::origins::{Origin, Resolver};
 use weft_model::command;
 
 use super::draft::Draft;

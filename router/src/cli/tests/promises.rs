@@ -3,7 +3,11 @@
 use super::docs::{heading, read};
 
 const LIST: &str = "tests/promises.txt";
-const PAGES: [&str; 2] = ["docs/security.md", "docs/removing-nodes.md"];
+const PAGES: [&str; 3] = [
+    "docs/security.md",
+    "docs/removing-nodes.md",
+    "docs/deploy.md",
+];
 
 struct Promise {
     page: String,
