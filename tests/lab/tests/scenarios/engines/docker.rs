@@ -339,12 +339,12 @@ fn the_first_query_finds_other_hosts_since_docker_28() {
     assert_eq!(answers.count(), 30, "{output}");
 }
 
-/// The start lasts longer than two of the driver's searches for forgotten endpoints.
+/// The container has its interface, but is not listed for two searches for forgotten endpoints.
 #[test]
 fn container_that_starts_slowly_keeps_its_network() {
     let engines = Engines::new("docker-slow-start", &[]);
     let slow = r#"runc=$(command -v runc); mv $runc $runc.real
-        printf '#!/bin/sh\ncase "$*" in *" create "*) sleep 45; esac\nexec $0.real "$@"\n' >$runc
+        printf '#!/bin/sh\ncase "$*" in *" start "*) sleep 45; esac\nexec $0.real "$@"\n' >$runc
         chmod +x $runc"#;
     engines.on_h1.host().run(&["sh", "-ec", slow]).ok();
     let start = words("docker run -d --name slow --network weft lab lab-tool serve --name slow");
