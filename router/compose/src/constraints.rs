@@ -72,6 +72,15 @@ pub(crate) fn names_host(service: &Service, members: &BTreeSet<NodeName>) -> boo
     texts(service).any(|text| matches!(parse(text, members), Ok(Constraint::On(_))))
 }
 
+/// Returns a constraint that puts the service on a host that the cluster lacks.
+pub(crate) fn on_unknown_host<'a>(
+    service: &'a Service,
+    members: &BTreeSet<NodeName>,
+) -> Option<&'a str> {
+    texts(service)
+        .find(|text| text.contains("==") && parse(text, members) == Err(Unusable::UnknownHost))
+}
+
 /// Returns the hosts that the file permits for a service; `None` without a constraint. A service
 /// must also meet the constraints of those that share its namespaces or volumes.
 pub(crate) fn allowed_hosts(

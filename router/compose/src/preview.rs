@@ -11,6 +11,7 @@ use weft_model::compose::ProjectState;
 use weft_model::objects::{Placement, ServiceState};
 use weft_model::placement::Site;
 
+use crate::constraints::on_unknown_host;
 use crate::model::Model;
 use crate::plan::{Decision, Plan, Refusal};
 
@@ -28,6 +29,8 @@ pub struct Preview {
     pub listed: BTreeSet<NodeName>,
     /// The command's services that have no host, and that may not run here.
     pub unplaced: BTreeSet<String>,
+    /// Services that would start here only because their constraint names no member, each with it.
+    pub misplaced: BTreeMap<String, String>,
     /// Services that have left data here, but no containers.
     pub removed: BTreeSet<String>,
 }
@@ -78,7 +81,19 @@ impl Preview {
             .services
             .iter()
             .filter(|row| row.local && row.state == ServiceState::Removed);
+        let members = state.layout.members.keys().cloned().collect();
+        let new = plan
+            .here
+            .iter()
+            .filter(|name| plan.steps[**name].decision == Decision::First);
+        let misplaced = new.filter_map(|&name| {
+            Some((
+                name.clone(),
+                on_unknown_host(&model.services[name], &members)?.to_owned(),
+            ))
+        });
         Self {
+            misplaced: misplaced.collect(),
             node: state.layout.node.clone(),
             here: plan
                 .here

@@ -34,6 +34,10 @@ pub enum Incomplete {
     NoHost(String),
     #[error("{0} is no host of this deployment; check --without")]
     UnknownHost(String),
+    #[error(
+        "the constraint {1:?} of {0} names no host of the cluster; to see their names: weft --on HOST node ls"
+    )]
+    Misplaced(String, String),
 }
 
 /// Returns the hosts of the layout that are no part of the deployment. Names for ssh need not be
@@ -42,6 +46,10 @@ pub fn absent_hosts(
     previews: &[&Preview],
     targets: &Targets,
 ) -> Result<BTreeSet<NodeName>, Incomplete> {
+    if let Some((service, constraint)) = previews.iter().flat_map(|one| &one.misplaced).next() {
+        return Err(Incomplete::Misplaced(service.clone(), constraint.clone()));
+    }
+
     let listed = previews.iter().flat_map(|one| &one.listed);
     let mut absent: BTreeSet<NodeName> = listed.cloned().collect();
     absent.retain(|node| previews.iter().all(|one| one.node != *node));
@@ -261,6 +269,7 @@ mod tests {
             refusals: Vec::new(),
             listed: BTreeSet::new(),
             unplaced: BTreeSet::new(),
+            misplaced: BTreeMap::new(),
             removed: BTreeSet::new(),
         };
         for (present, source, is_refused) in [

@@ -63,6 +63,8 @@ fn versions(site: &Site<2>) -> [String; 2] {
 #[test]
 fn one_command_brings_each_host_its_part() {
     let mut site = shop("deploy-first");
+    site.write("typo.yaml", &FILE.replace("== h1", "== h9"));
+    fails(&site.sh("weft deploy -f typo.yaml"), &["names no host"]);
     let planned = site.deploy("--dry-run");
     assert_eq!(planned["hosts"][1]["services"].as_array().unwrap().len(), 1);
     let traces = "! ls -d /srv/weft /var/lib/weft-deploy; docker images -q; docker ps -aq";
