@@ -13,7 +13,7 @@ use crate::history::History;
 /// Parent of the directories of new projects.
 const PROJECTS: &str = "/srv/weft";
 
-/// What a host stores about a project.
+/// A host's stored data about a project.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Record {
@@ -58,7 +58,7 @@ pub struct Container {
     pub binds: BTreeMap<PathBuf, PathBuf>,
 }
 
-/// What a host has of a project before a deployment.
+/// A host's record, containers, copies and images of a project before a deployment.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Inventory {
     pub record: Record,
@@ -69,7 +69,7 @@ pub struct Inventory {
     pub images: BTreeSet<String>,
 }
 
-/// What a deployment does to a service on a host.
+/// The effect of a deployment on a service on a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Change {

@@ -20,7 +20,7 @@ pub const PWD_MARK: &str = "././././.";
 const SECTIONS: [&str; 2] = ["secrets", "configs"];
 const SECCOMP: &str = "seccomp";
 
-/// What the deploying machine has at a path.
+/// The kind of entry at a path of the deploying machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
     Nothing,
@@ -259,7 +259,7 @@ impl Paths {
         }
 
         for section in SECTIONS {
-            // Those that only a build uses stay here.
+            // Secrets that only a build uses stay here.
             let used = entries(&original["services"]).flat_map(|(_, one)| items(&one[section]));
             let definitions = used.filter_map(|one| one["source"].as_str()).map(|name| {
                 let definition = &original[section][name];

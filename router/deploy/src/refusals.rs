@@ -16,7 +16,7 @@ use crate::settings::Targets;
 use crate::store_of;
 use crate::version::Version;
 
-/// What `~` means to the hosts' Compose.
+/// The meaning of `~` for the hosts' Compose.
 const ROOT_HOME: &str = "/root";
 
 /// Hashes that a host's file may have without holding anything that this machine lacks, by its path.

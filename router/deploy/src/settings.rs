@@ -39,7 +39,7 @@ pub enum SettingsError {
 pub struct Targets {
     pub hosts: Vec<String>,
     pub left_out: Vec<String>,
-    /// Those of `left_out` that neither the file nor `--on` has.
+    /// The hosts of `left_out` that neither the file nor `--on` has.
     pub unknown: Vec<String>,
 }
 

@@ -94,7 +94,7 @@ pub fn is_own_text(text: &str) -> bool {
 impl Version {
     /// Gives a service that the deployment leaves alone the definition that it has in `other`. So a
     /// version describes what runs, and neither `up` on a host nor `--back` changes that service.
-    pub fn keep(&mut self, name: &str, other: &Self) {
+    pub fn carry_over(&mut self, name: &str, other: &Self) {
         if let Some(services) = self.file["services"].as_object_mut() {
             services.remove(name);
         }
@@ -109,7 +109,7 @@ impl Version {
         self.copies.extend(other.copies.iter().cloned());
     }
 
-    /// Drops the references to services and copies that the file no longer has, after [`Self::keep`].
+    /// Drops the references to services and copies that the file no longer has, after [`Self::carry_over`].
     pub fn tidy(&mut self) {
         let before = self.file["services"].clone();
         for (_, service) in self.file["services"].as_object_mut().into_iter().flatten() {
@@ -176,7 +176,7 @@ mod tests {
             ["k2", "w2"],
         );
 
-        new.keep("db", &old);
+        new.carry_over("db", &old);
         new.tidy();
         assert_eq!(new.file["services"]["db"]["image"], "db:17");
         assert_eq!(new.file["services"]["db"]["depends_on"], json!({}));

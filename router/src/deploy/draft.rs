@@ -130,7 +130,7 @@ impl<'a> Draft<'a> {
                 "{name} is not updated, because its profile is not enabled"
             ));
         }
-        draft.keep(&others, history, fleet);
+        draft.carry_over(&others, history, fleet);
         Ok(draft)
     }
 
@@ -145,11 +145,11 @@ impl<'a> Draft<'a> {
     }
 
     /// Gives these services the definitions that they run with.
-    fn keep(&mut self, services: &BTreeSet<String>, history: &History, fleet: &Fleet<'_>) {
+    fn carry_over(&mut self, services: &BTreeSet<String>, history: &History, fleet: &Fleet<'_>) {
         for name in services {
             let containers = fleet.containers().filter(|one| one.service == *name);
             if let Some(running) = history.running(name, containers.map(|one| &one.image)) {
-                self.version.keep(name, running);
+                self.version.carry_over(name, running);
             }
         }
         self.version.tidy();
@@ -289,7 +289,7 @@ impl<'a> Draft<'a> {
             inputs: Inputs::new(),
         };
         if !args.services.is_empty() {
-            draft.keep(&draft.others(history), history, fleet);
+            draft.carry_over(&draft.others(history), history, fleet);
         }
         Ok(draft)
     }

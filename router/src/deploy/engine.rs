@@ -12,7 +12,7 @@ use weft_model::objects::{ONE_OFF_LABEL, PROJECT_LABEL};
 
 use crate::remote::last_words;
 
-/// Most ids in one command line.
+/// Maximum number of ids in one command line.
 const BATCH: usize = 500;
 
 fn command(words: &[&str]) -> Command {

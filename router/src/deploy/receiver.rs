@@ -33,7 +33,7 @@ const MAX_SILENCE: Timespec = Timespec {
     tv_sec: 45,
     tv_nsec: 0,
 };
-/// Most bytes in a line of a command's output.
+/// Maximum number of bytes in a line of a command's output.
 const MAX_LINE: u64 = 16 << 10;
 
 /// Standard input, which fails after [`MAX_SILENCE`].

@@ -1,4 +1,4 @@
-//! What `weft deploy` asks of a host. Each request has one answer: a value, or the text of an error.
+//! The requests of `weft deploy` to a host. Each request has one answer: a value, or the text of an error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -129,8 +129,7 @@ fn archive(
         }
         (None, None) => bail!(
             "neither this machine nor these hosts still have the image {source} of this version, \
-             so \
-             nothing was changed; to take the latest: {}",
+             so nothing was changed; to take the latest: {}",
             command!("weft deploy --pull always").operand(need.service)
         ),
     };

@@ -18,7 +18,7 @@ use tar::{EntryType, Header};
 /// Path of the file or directory itself in an archive.
 pub(super) const ROOT: &str = "copy";
 const MAX_SMALL_FILE: u64 = 1 << 20;
-/// Most files in a directory.
+/// Maximum number of files in a directory.
 const MAX_ENTRIES: usize = 200_000;
 
 enum Entry {

@@ -20,7 +20,7 @@ pub(crate) fn merge(hosts: &[&Host<'_>], arguments: &[OsString]) -> Result<bool>
     std::thread::scope(|scope| {
         let threads = started.into_iter().map(|(name, piped)| {
             scope.spawn(move || {
-                let ended = follow(&format!("{name:width$} | "), piped);
+                let ended = print_output(&format!("{name:width$} | "), piped);
                 ended
                     .inspect_err(|error| eprintln!("weft: {name}: {error}"))
                     .is_ok()
@@ -34,7 +34,7 @@ pub(crate) fn merge(hosts: &[&Host<'_>], arguments: &[OsString]) -> Result<bool>
     })
 }
 
-fn follow(prefix: &str, mut piped: Piped) -> Result<()> {
+fn print_output(prefix: &str, mut piped: Piped) -> Result<()> {
     drop(piped.input);
     let errors = piped.child.stderr.take().map(BufReader::new);
     let copied = std::thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! What a host stores about a deployed project. Only root may enter the directory.
+//! A host's store for a deployed project. Only root may enter the directory.
 //!
 //! | path | content |
 //! |---|---|
