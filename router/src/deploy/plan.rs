@@ -130,6 +130,14 @@ fn survey(draft: &Draft<'_>, directory: PathBuf, link: &mut Link<'_>) -> Result<
     Ok(findings)
 }
 
+impl HostPlan {
+    /// Whether the deployment gives this host containers of a service.
+    pub(super) fn runs(&self, service: &str) -> bool {
+        let part = self.preview.here.get(service);
+        part.is_some_and(|part| part.count > 0)
+    }
+}
+
 impl Plan {
     pub(super) fn make(
         args: &DeployArgs,
@@ -332,12 +340,7 @@ impl Plan {
     /// Returns the indices of the hosts that run a service.
     pub(super) fn hosts_of<'a>(&'a self, service: &'a str) -> impl Iterator<Item = usize> {
         let all = self.hosts.iter().enumerate();
-        all.filter(move |(_, host)| {
-            host.preview
-                .here
-                .get(service)
-                .is_some_and(|part| part.count > 0)
-        })
-        .map(|(at, _)| at)
+        all.filter(move |(_, host)| host.runs(service))
+            .map(|(at, _)| at)
     }
 }

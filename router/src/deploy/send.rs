@@ -34,12 +34,7 @@ type Archives = BTreeMap<String, (Image, Archive)>;
 fn needs<'a>(draft: &'a Draft<'_>, host: &HostPlan, link: &Link<'_>) -> Result<Vec<Need<'a>>> {
     let mut needs: Vec<Need<'_>> = Vec::new();
     for (service, pin) in &draft.version.pins {
-        let is_here = host
-            .preview
-            .here
-            .get(service)
-            .is_some_and(|part| part.count > 0);
-        if is_here
+        if host.runs(service)
             && !link.inventory.images.contains(&pin.name)
             && needs.iter().all(|one| one.pin.name != pin.name)
         {
