@@ -163,19 +163,13 @@ fn notifications_pause_during_a_large_change_and_resume_afterwards() {
             seen
         };
         let mut table = ServiceTable::default();
-        let mut keep = |services| {
-            let place = Where::Netns(lab.weft_netns());
-            table.reconcile(place, &service_map(lab, services)).unwrap();
-            // The host's notifications are read after those of weft's namespace.
-            sh("ip addr add 192.0.2.77/32 dev lo");
-            let seen = until(KernelEvent::HostAddresses);
-            sh("ip addr del 192.0.2.77/32 dev lo");
-            until(KernelEvent::HostAddresses);
-            seen.contains(&KernelEvent::NetnsRules)
-        };
-        assert!(!keep(100));
-        assert!(keep(101));
-        lab.in_weft_netns("nft add table inet another");
+        let place = Where::Netns(lab.weft_netns());
+        table.reconcile(place, &service_map(lab, 100)).unwrap();
+        // The host's rules are read last. Unlike its addresses, they never change by themselves.
+        sh("nft add table inet marker");
+        assert!(!until(KernelEvent::HostRules).contains(&KernelEvent::NetnsRules));
+
+        table.reconcile(place, &service_map(lab, 101)).unwrap();
         until(KernelEvent::NetnsRules);
         drop(watching);
     });
