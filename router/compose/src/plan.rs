@@ -52,7 +52,7 @@ pub struct Request<'a> {
     pub other_directory: Option<String>,
     /// The number of hosts on which the same command runs next.
     pub later_hosts: usize,
-    /// `None` until the other hosts are asked. Only a plan that changes the layout needs them.
+    /// `None` until the other hosts are asked. See [`Plan::needs_facts`].
     pub facts: Option<ProjectFacts>,
     pub accepted: BTreeSet<Risk>,
     /// Random number for new lists of hosts.
@@ -268,6 +268,11 @@ impl<'a> Plan<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Whether the other hosts must be asked before the plan counts.
+    pub fn needs_facts(&self) -> bool {
+        !self.placements.is_empty() || self.refusals.iter().any(|one| one.risk == Risk::EmptyData)
     }
 
     /// Returns the services that get containers here, without the one of `run`.

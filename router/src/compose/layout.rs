@@ -59,7 +59,7 @@ impl<'a> Settler<'a> {
 
         loop {
             let mut turn = None;
-            if !plan.placements.is_empty() {
+            if plan.needs_facts() {
                 if !self.arguments.is_dry_run() {
                     let of_layout = Turn {
                         project: self.model.name.clone(),
@@ -92,7 +92,7 @@ impl<'a> Settler<'a> {
         self.note_constraints(request, &state);
 
         let mut plan = request.plan(self.model, &state)?;
-        if !plan.placements.is_empty() {
+        if plan.needs_facts() {
             request.facts = Some(self.facts(request)?);
             plan = request.plan(self.model, &state)?;
         }

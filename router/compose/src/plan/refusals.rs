@@ -17,7 +17,7 @@ use crate::model::Mount;
 use crate::rows::local_row;
 use crate::storage::storage_ids;
 use crate::volumes::split_volumes;
-use crate::warning::{joined, starting};
+use crate::warning::{joined, removing, starting};
 
 /// The codes of `--accept`, which never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
@@ -83,6 +83,7 @@ pub(super) fn find(planner: &Planner<'_>, plan: &Plan<'_>) -> Vec<Refusal> {
             Decision::Listed if gets_data(planner, name, step) => {
                 found.push(second_copy(name, step))
             }
+            Decision::Listed => found.extend(of_lost_copy(planner, name, step)),
             _ => {}
         }
     }
@@ -154,6 +155,28 @@ fn of_first(planner: &Planner<'_>, name: &String) -> Option<Refusal> {
             starting(name)
         ))
         })
+}
+
+/// Plain `down -v` deletes a copy's data, but leaves its host in the layout.
+fn of_lost_copy(planner: &Planner<'_>, name: &String, step: &Step) -> Option<Refusal> {
+    let row = local_row(planner.state, name);
+    let is_lost = step.count > 0
+        && row.is_none_or(|row| row.state == ServiceState::Removed)
+        && !is_filled(planner, name);
+    let has_data = |host: &NodeName| {
+        let mut answers = facts(planner).filter(|(answering, _)| *answering == host);
+        answers
+            .next()
+            .is_none_or(|(_, facts)| has_data_of(planner, name, facts))
+    };
+    (is_lost && step.others().any(has_data)).then(|| {
+        Risk::EmptyData.because(format!(
+            "{name} has no data here any more, and clients would alternate between an empty copy \
+             and the one on {}. Copy the data first, or give up the copy here: {}",
+            step.other_hosts(),
+            removing(name)
+        ))
+    })
 }
 
 fn of_move(planner: &Planner<'_>, name: &String, step: &Step) -> Vec<Refusal> {

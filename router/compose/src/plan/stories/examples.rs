@@ -40,6 +40,19 @@ fn clients(world: &mut World, service: &str) -> Vec<Vec<usize>> {
 }
 
 #[test]
+fn a_second_copy_whose_volume_was_deleted_does_not_return_empty() {
+    let mut world = started();
+    world.up(1, "db", &[SecondCopy]).unwrap();
+    world.hosts[0].containers.clear();
+    world.up(0, "", &[]).unwrap();
+
+    world.hosts[0].containers.clear();
+    world.hosts[0].data.clear();
+    assert_eq!(world.up(0, "", &[]), refused([EmptyData]));
+    world.up(0, "", &[EmptyData]).unwrap();
+}
+
+#[test]
 fn a_replaced_copy_stays_replaced_when_its_host_returns() {
     let mut world = started();
     world.hosts[0].side = 1;
