@@ -56,6 +56,40 @@ pub(super) fn nearest_directory() -> Option<PathBuf> {
         .map(Path::to_owned)
 }
 
+/// Newer versions of Compose join the lists of several files, so a file for staging would add its
+/// hosts to those of production. Older ones replace the list.
+fn one_file_has_settings(directory: &Path, stated: &[PathBuf]) -> Result<()> {
+    let implied = [DEFAULT_FILES, OVERRIDE_FILES]
+        .into_iter()
+        .filter_map(|names| {
+            let mut paths = names.into_iter().map(|name| directory.join(name));
+            paths.find(|path| path.exists())
+        });
+    let mut files = match stated {
+        [] => implied.collect(),
+        _ => stated.to_vec(),
+    };
+    files.dedup();
+
+    let is_key = |line: &str| {
+        let key = line.split(':').next().unwrap_or_default();
+        key.trim_end().trim_matches(['"', '\'', '\u{feff}']) == "x-weft"
+    };
+    // A pipe can be read only once.
+    files.retain(|path| {
+        path.is_file() && std::fs::read_to_string(path).is_ok_and(|text| text.lines().any(is_key))
+    });
+    if let [first, second, ..] = &files[..] {
+        bail!(
+            "both {} and {} have x-weft, and versions of Compose merge it differently. Keep it in \
+             one file for each environment, or name the hosts by --on",
+            first.display(),
+            second.display()
+        );
+    }
+    Ok(())
+}
+
 impl Location {
     fn words(&self) -> Vec<OsString> {
         let flags = [
@@ -178,6 +212,7 @@ impl Reader {
             location.env_files = [&directory, &first].map(|one| one.join(DOT_ENV)).into();
             location.env_files.retain(|path| path.exists());
         }
+        one_file_has_settings(&directory, &location.files)?;
         Self::at(directory, location, profiles)
     }
 

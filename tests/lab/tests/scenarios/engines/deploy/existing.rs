@@ -35,9 +35,11 @@ fn project_keeps_its_directory_its_data_and_its_image() {
     site.write("production.env", "PASSWORD=production");
     site.write(
         "elsewhere.yml",
-        "x-weft: { hosts: [h1], directory: /opt/shop }",
+        &FILE.replace("[h1]", "[h1], directory: /opt/shop"),
     );
-    let moving = "weft deploy --env-file production.env -f docker-compose.yml -f elsewhere.yml";
+    let both = site.sh("weft deploy -f docker-compose.yml -f elsewhere.yml");
+    fails(&both, &["elsewhere.yml have x-weft"]);
+    let moving = "weft deploy --env-file production.env -f elsewhere.yml";
     fails(
         &site.sh(moving),
         &["/root/shop/data", "--accept empty-data"],
