@@ -388,7 +388,9 @@ fn a_hundred_containers_start_at_once_and_leave_nothing() {
 fn five_hundred_starts_and_stops_leave_nothing() {
     let engines = Engines::new("docker-leaks", &[]);
     let (scene, engine) = (&engines.scene, &engines.on_h1);
-    engine.serve("stays", &["--network", "weft"]);
+    // A host's first published port adds an interface that stays.
+    engine.serve("stays", &["--network", "weft", "-p", "8081:80"]);
+    is_published(scene, 8081, "stays");
     let before = stored(engine);
     let run = [
         "run",
