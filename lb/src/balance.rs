@@ -1,11 +1,10 @@
 //! Decides where this host sends the connections to one frontend.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use ipnet::Ipv4Net;
-use weft_model::Proto;
 use weft_model::host::{BackendAddr, LocalFacts};
 use weft_model::objects::{Condition, Endpoint, ForwardedPorts, NetworkView, Scheduler, Service};
 use weft_model::view::{BackendPort, View};
@@ -33,10 +32,11 @@ pub struct Balance {
     pub standby: BTreeSet<Ipv4Addr>,
     /// Backends on standby that keep their UDP flows.
     pub finishing: BTreeSet<Ipv4Addr>,
-    /// A refused TCP connection gets another backend.
-    pub can_retry: bool,
-    /// Ports of a range at which a backend has just refused a connection.
-    pub exceptions: BTreeMap<u16, Balance>,
+    /// Backends for a TCP connection that no chosen one accepts, in groups of equal rank, the best
+    /// first.
+    pub fallbacks: Vec<Vec<Ipv4Addr>>,
+    /// See [`weft_model::view::Backends::unwell`].
+    pub unwell: BTreeSet<Ipv4Addr>,
     /// The only clients that may use the frontend. `None` for all.
     pub clients: Option<Vec<Ipv4Net>>,
 }
@@ -55,6 +55,17 @@ impl Balance {
     /// Returns the chosen backends and those on standby.
     pub(crate) fn candidates(&self) -> impl Iterator<Item = Ipv4Addr> + '_ {
         self.chosen().chain(self.standby.iter().copied())
+    }
+
+    /// Returns the backends that a new connection can reach, at once or by a retry.
+    pub fn reachable(&self) -> impl Iterator<Item = Ipv4Addr> + '_ {
+        self.chosen()
+            .chain(self.fallbacks.iter().flatten().copied())
+    }
+
+    /// Whether all connections of a client belong together.
+    pub(crate) fn keeps_clients(&self) -> bool {
+        self.affinity_secs.is_some() || self.scheduler == Scheduler::Source
     }
 }
 
@@ -76,43 +87,22 @@ impl Balancer<'_> {
         forwarded: ForwardedPorts,
         known: Option<&Balance>,
     ) -> Option<Balance> {
+        let target = forwarded.target;
         let port = BackendPort::of(forwarded);
-        let mut balance = self.at_port(at, forwarded.target, port, known)?;
-        if port != BackendPort::TcpRange {
-            return Some(balance);
-        }
-
-        for refusing in &self.local.retries.refusing {
-            let number = refusing.port();
-            if at.span().has(Proto::Tcp, number)
-                && !balance.exceptions.contains_key(&number)
-                && balance.candidates().any(|ip| ip == *refusing.ip())
-                && let Some(exception) = self.at_port(at, number, BackendPort::Tcp(number), None)
-            {
-                balance.exceptions.insert(number, exception);
-            }
-        }
-        Some(balance)
-    }
-
-    fn at_port(
-        self,
-        at: Frontend,
-        target: u16,
-        port: BackendPort,
-        known: Option<&Balance>,
-    ) -> Option<Balance> {
         let Self {
             view,
             local,
             service,
             now,
         } = self;
-        let is_refusing = |endpoint: &Endpoint| {
+        let is_suspected = |endpoint: &Endpoint| {
             let backend = BackendAddr::new(endpoint.ip, target);
-            port == BackendPort::Tcp(target) && local.retries.refusing.contains(&backend)
+            let has_failed =
+                port == BackendPort::Tcp(target) && local.retries.suspected.contains(&backend);
+            let is_lossy = port != BackendPort::Udp && view.lossy.contains(&endpoint.node);
+            (has_failed || is_lossy) && !known.is_some_and(Balance::keeps_clients)
         };
-        let backends = view.backends_at(service, port, is_refusing);
+        let backends = view.backends_at(service, port, is_suspected);
         let mut shares = shares::shares(view, local, service, &backends.chosen);
         if shares.is_empty() {
             return None;
@@ -120,7 +110,7 @@ impl Balancer<'_> {
 
         let selected = view.selected(service);
         let settings = service.scheduling(&selected);
-        // A moment of silence or one refusal does not make a backend new. Nor does a closed port
+        // A moment of silence or suspicion does not make a backend new. Nor does a closed port
         // other than this one keep it from getting warm.
         let is_warming = |e: &&Endpoint| match view.health_of(service, e).result.condition {
             Condition::Ready => true,
@@ -147,6 +137,17 @@ impl Balancer<'_> {
         let finishing = standby
             .clone()
             .filter(|e| port == BackendPort::Udp && view.is_finishing(e));
+
+        let ranks = [&backends.chosen].into_iter().chain(&backends.fallbacks);
+        let fallbacks = ranks.map(|rank| {
+            let unused = rank
+                .iter()
+                .filter(|e| !has_share(e) && service.weight(e) > 0);
+            unused.map(|e| e.ip).collect::<Vec<_>>()
+        });
+        let fallbacks = fallbacks
+            .filter(|rank| port != BackendPort::Udp && !rank.is_empty())
+            .collect();
 
         let affinity_secs = service.affinity_secs();
         let scheduler = match settings.scheduler.unwrap_or_default() {
@@ -181,8 +182,8 @@ impl Balancer<'_> {
             affinity_secs,
             finishing: finishing.map(|e| e.ip).collect(),
             standby: standby.map(|e| e.ip).collect(),
-            can_retry: port != BackendPort::Udp && backends.can_retry,
-            exceptions: BTreeMap::new(),
+            fallbacks,
+            unwell: backends.unwell.iter().map(|e| e.ip).collect(),
             clients: self.clients(),
             shares,
         })

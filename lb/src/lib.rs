@@ -14,6 +14,8 @@
 
 #![forbid(unsafe_code)]
 
+mod accept_queue;
+mod addresses;
 mod balance;
 mod destinations;
 mod frontend;
@@ -26,7 +28,9 @@ mod shares;
 mod slow_start;
 mod sources;
 mod stale;
+mod suspects;
 
+pub use accept_queue::{AcceptQueue, QueueReading};
 pub use balance::Balance;
 pub use destinations::Destinations;
 pub use frontend::Frontend;
@@ -36,10 +40,9 @@ pub use render::host::host_fragment;
 pub use render::netns::{
     ASKS_HOST, ASKS_VIP, PUBLISHED_RANGES, PUBLISHED4, PUBLISHED6, netns_fragment,
 };
-pub use render::retry::REFUSED;
 pub use render::service_map;
 pub use render::turns::{CatchUps, host_catch_ups, netns_catch_ups};
-pub use retry::RetryPlan;
+pub use retry::{Next, Retrier, RetryPlan};
 pub use scheduler::hash::CONNECTION_HASH;
 pub use scheduler::least_connections::{CatchUp, Gaps, Load};
 pub use scheduler::{Pick, Schedule};

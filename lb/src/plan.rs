@@ -108,10 +108,11 @@ impl PreviousPlan<'_> {
             && before.draining == view.draining
             && before.networks == view.networks
             && before.distances == view.distances
+            && before.lossy == view.lossy
             && member_states(before).eq(member_states(view));
         let same_host = self.local.host_addrs == local.host_addrs
             && self.local.own_networks == local.own_networks
-            && self.local.retries.refusing == local.retries.refusing;
+            && self.local.retries.suspected == local.retries.suspected;
         same_view && same_host && !self.plan.is_due(self.now.instant)
     }
 }

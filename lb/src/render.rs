@@ -5,7 +5,7 @@ mod affinity;
 pub(crate) mod counters;
 pub(crate) mod host;
 pub(crate) mod netns;
-pub(crate) mod retry;
+mod retry;
 mod slots;
 mod sources;
 pub(crate) mod turns;

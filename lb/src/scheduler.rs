@@ -3,7 +3,7 @@
 
 pub(crate) mod hash;
 pub(crate) mod least_connections;
-mod maglev;
+pub(crate) mod maglev;
 mod round_robin;
 mod source;
 

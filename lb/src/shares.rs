@@ -16,6 +16,15 @@ pub(crate) fn shares(
     service: &Service,
     ready: &[&Endpoint],
 ) -> Vec<(Ipv4Addr, u16)> {
+    let weighted = ready.iter().copied().filter(|e| service.weight(e) > 0);
+    let weighted: Vec<&Endpoint> = weighted.collect();
+    // If all weights are zero, using these backends is better than refusing connections.
+    let ready = if weighted.is_empty() {
+        ready
+    } else {
+        &weighted
+    };
+
     let preferred: Vec<&Endpoint> = match service.prefers() {
         Prefer::Any => Vec::new(),
         Prefer::Local => on_nodes(ready, |node| node == view.me),
@@ -30,14 +39,8 @@ pub(crate) fn shares(
         &preferred
     };
 
-    let shares = chosen.iter().map(|e| (e.ip, service.weight(e)));
-    let shares: BTreeMap<Ipv4Addr, u16> = shares.collect();
-    if shares.values().all(|share| *share == 0) {
-        // If all shares are zero, using these backends is better than refusing connections.
-        shares.into_keys().map(|ip| (ip, 1)).collect()
-    } else {
-        shares.into_iter().filter(|(_, share)| *share > 0).collect()
-    }
+    let shares = chosen.iter().map(|e| (e.ip, service.weight(e).max(1)));
+    Vec::from_iter(shares.collect::<BTreeMap<_, _>>())
 }
 
 fn on_nodes<'a>(all: &[&'a Endpoint], matches: impl Fn(NodeId) -> bool) -> Vec<&'a Endpoint> {

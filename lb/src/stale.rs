@@ -15,13 +15,12 @@
 //! | the service or port was added or changed after the flow began | moves there | stays |
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use weft_model::Proto;
 use weft_model::host::{TcpPhase, Tracked};
 use weft_model::objects::Published;
-use weft_model::ports;
 
 use crate::balance::Balance;
 use crate::destinations::Destinations;
@@ -89,14 +88,14 @@ impl<'a> CurrentRules<'a> {
 
     /// Whether a flow in weft's namespace no longer matches the rules.
     pub fn is_stale(&self, flow: &Tracked) -> bool {
-        let translated_to = self.inside(flow.translated_to.ip());
-        let is_balanced =
-            flow.translated_to != flow.to && translated_to.is_some_and(|ip| !self.is_virtual(ip));
+        let translated_to = self.plan.inside(flow.translated_to.ip());
+        let is_balanced = flow.translated_to != flow.to
+            && translated_to.is_some_and(|ip| !self.plan.is_virtual(ip));
         if flow.proto == Proto::Tcp {
             return is_balanced && translated_to.is_some_and(|ip| self.ends_connection(flow, ip));
         }
 
-        match self.frontend(flow.proto, flow.to) {
+        match self.plan.frontend(flow.proto, flow.to) {
             None => is_balanced && self.is_ours(flow.to.ip()) && !self.awaits_backend(flow),
             Some((balance, target)) => {
                 let is_backend = translated_to
@@ -109,6 +108,7 @@ impl<'a> CurrentRules<'a> {
     fn ends_connection(&self, flow: &Tracked, backend: Ipv4Addr) -> bool {
         let is_gone = !self.destinations.exists(backend) && !self.awaits_backend(flow);
         let is_demoted = self
+            .plan
             .vip_and_port(flow.proto, flow.to)
             .is_some_and(|(vip, _)| self.destinations.is_demoted(vip, backend));
         is_gone || is_demoted || self.waits_in_vain(flow, backend)
@@ -118,6 +118,7 @@ impl<'a> CurrentRules<'a> {
     fn waits_in_vain(&self, flow: &Tracked, backend: Ipv4Addr) -> bool {
         flow.phase == Some(TcpPhase::Unanswered)
             && self
+                .plan
                 .frontend(flow.proto, flow.to)
                 .is_some_and(|(balance, _)| balance.candidates().all(|ip| ip != backend))
     }
@@ -145,67 +146,35 @@ impl<'a> CurrentRules<'a> {
             return false;
         }
 
-        let translated_to = self.inside(flow.translated_to.ip());
+        let translated_to = self.plan.inside(flow.translated_to.ip());
         if flow.proto == Proto::Tcp {
-            let container = translated_to.filter(|ip| !self.is_virtual(*ip));
+            let container = translated_to.filter(|ip| !self.plan.is_virtual(*ip));
             return container.is_some_and(|ip| self.ends_connection(flow, ip));
         }
 
-        match self.published(flow.proto, flow.to) {
+        match self.plan.published(flow.proto, flow.to) {
             Some((vip, port)) => translated_to != Some(vip) || flow.translated_to.port() != port,
-            None => translated_to.is_some_and(|ip| self.is_virtual(ip)),
+            None => translated_to.is_some_and(|ip| self.plan.is_virtual(ip)),
         }
     }
 
     fn awaits_backend(&self, flow: &Tracked) -> bool {
-        let vip = self.vip_and_port(flow.proto, flow.to).map(|(vip, _)| vip);
+        let vip = self
+            .plan
+            .vip_and_port(flow.proto, flow.to)
+            .map(|(vip, _)| vip);
         // The ports that containers publish themselves share one VIP.
         let service = vip.filter(|vip| *vip != self.plan.plan.container_ports4());
-        let backend = self.inside(flow.translated_to.ip());
+        let backend = self.plan.inside(flow.translated_to.ip());
         backend.is_some_and(|ip| self.destinations.awaits(ip, service))
     }
 
-    /// Returns the backends for an address, and their port.
-    fn frontend(&self, proto: Proto, to: SocketAddr) -> Option<(&Balance, u16)> {
-        let (vip, port) = self.vip_and_port(proto, to)?;
-        self.plan.balance(vip, proto, port)
-    }
-
-    fn vip_and_port(&self, proto: Proto, to: SocketAddr) -> Option<(Ipv4Addr, u16)> {
-        match self.inside(to.ip()).filter(|ip| self.is_virtual(*ip)) {
-            Some(vip) => Some((vip, to.port())),
-            None => self.published(proto, to),
-        }
-    }
-
-    /// Returns the VIP and port behind a published port of this host.
-    fn published(&self, proto: Proto, to: SocketAddr) -> Option<(Ipv4Addr, u16)> {
-        let mut exceptions = self.plan.exceptions.iter();
-        let is_closed =
-            exceptions.any(|at| at.addr == Some(to.ip()) && at.span().has(proto, to.port()));
-        if is_closed || !self.plan.serves_at(to.ip()) {
-            return None;
-        }
-
-        let at = ports::published_at(&self.plan.published, to.ip(), proto, to.port())?;
-        Some((at.vip, if at.is_range() { to.port() } else { at.port }))
-    }
-
     fn is_ours(&self, ip: IpAddr) -> bool {
-        let is_virtual = self.inside(ip).is_some_and(|ip| self.is_virtual(ip));
+        let is_virtual = self
+            .plan
+            .inside(ip)
+            .is_some_and(|ip| self.plan.is_virtual(ip));
         is_virtual || self.plan.host_addrs.contains(&ip)
-    }
-
-    fn is_virtual(&self, ip: Ipv4Addr) -> bool {
-        self.plan.plan.vips().contains(&ip)
-    }
-
-    /// Returns the IPv4 address that corresponds to an address of the cluster.
-    fn inside(&self, ip: IpAddr) -> Option<Ipv4Addr> {
-        match ip {
-            IpAddr::V4(ip) => self.plan.plan.range.contains(&ip).then_some(ip),
-            IpAddr::V6(ip) => self.plan.plan.v4_of(ip),
-        }
     }
 }
 

@@ -2,7 +2,8 @@ use std::net::Ipv4Addr;
 
 use weft_model::carrier::{Seal, VxlanPeer, VxlanView};
 use weft_model::objects::{
-    ClosedPorts, Endpoint, EndpointKind, Member, Obstacle, ServicePort, ServiceSpec,
+    Choice, ClosedPorts, Endpoint, EndpointKind, Member, Obstacle, Prefer, ServicePort,
+    ServiceSpec, WEIGHT_LABEL,
 };
 use weft_model::{ClusterId, EndpointId, Generation, Label};
 
@@ -120,6 +121,19 @@ fn only_containers_are_backends() {
         span: Span::new(Proto::Tcp, 1080, 1),
     };
     assert_eq!(plan.targets, [target].into());
+}
+
+#[test]
+fn a_local_backend_with_the_weight_0_is_not_preferred_and_gets_no_retry() {
+    let mut view = view();
+    view.endpoints[1].labels = [(WEIGHT_LABEL.to_owned(), "0".to_owned())].into();
+    Arc::make_mut(&mut view.services[1]).spec.choice = Some(Choice {
+        prefer: Prefer::Local,
+        ..Choice::default()
+    });
+    let plan = plan(&view, &local(&view));
+    let (_, balance) = plan.services.first_key_value().unwrap();
+    assert_eq!(Vec::from_iter(balance.reachable()), [view.endpoints[2].ip]);
 }
 
 #[test]

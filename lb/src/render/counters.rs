@@ -50,7 +50,6 @@ fn count(plan: &LbPlan, to: &str, from: &str, table: &mut Table) {
     let hook = "nat hook postrouting priority srcnat - 10";
     table.base_chain("lb_count_sent", hook, Policy::Accept, connections);
 
-    // Before `lb_forward`, which drops refusals.
     let hook = "filter hook forward priority filter - 6";
     let rule = format!("{from}{IS_REFUSAL} ct status dnat goto lb_count_reset");
     table.base_chain("lb_count_refused", hook, Policy::Accept, vec![rule]);

@@ -11,8 +11,8 @@ use weft_model::objects::Published;
 use weft_model::rules;
 
 use super::{
-    chain_suffix, counters, dnat_rules, families, retry, skip_exceptions, slots, sources, to_ports,
-    turns,
+    chain_suffix, counters, dnat, dnat_rules, families, retry, skip_exceptions, slots, sources,
+    to_ports, turns,
 };
 use crate::frontend::Frontend;
 use crate::plan::LbPlan;
@@ -260,11 +260,15 @@ fn direct(plan: &LbPlan, front: &Frontend, table: &mut Table) -> Vec<String> {
         return Vec::new();
     };
 
-    match (balance.schedule.pick, &balance.shares[..]) {
+    // These clients get the host's address, which a retry could not give them.
+    let to_vip = dnat(front.vip.into(), front.proto, Some(front.port));
+    let range = plan.plan.range;
+    let direct = match (balance.schedule.pick, &balance.shares[..]) {
         (Pick::InTurn, _) => turns::on_host(plan, front, balance, table),
         (Pick::Hash(_), [(only, _)]) => dnat_rules(plan, *only, front.proto, Some(balance.target)),
         (Pick::Hash(hash), _) => {
             slots::translate(plan, front, balance, hash, |ip| plan.local.contains(&ip))
         }
-    }
+    };
+    rules!["ip saddr {range} {to_vip}", direct]
 }

@@ -13,13 +13,13 @@
 //!    ([`LbPlan::in_service_table`]).
 //! 4. `lb_unserved` (prerouting dstnat + 20) refuses packets that are still addressed to a VIP,
 //!    because it has no backend. Otherwise they would end silently in the range's blackhole route.
-//! 5. `lb_forward` and `lb_output` (filter - 5) catch refusals of backends that have an alternative
-//!    (`retry.rs`).
-//!    `lb_count_refused` and `lb_count_sent` only count (`counters.rs`).
+//! 5. `lb_count_refused` and `lb_count_sent` only count (`counters.rs`).
 //! 6. `lb_hairpin` (postrouting srcnat, 100) changes the source address of a backend that reaches
 //!    itself. The chain exists even if it is empty: at this hook, the kernel also assigns a new
 //!    source port if two connections collide. It does not see connections on the fast path, so
 //!    rules replace ports that may collide with theirs ([`TWIN_PORTS`]).
+//!
+//! Further chains hand failed handshakes to the daemon (`retry.rs`).
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -200,12 +200,6 @@ fn balance_chain(plan: &LbPlan, at: &Frontend, balance: &Balance, table: &mut Ta
         }));
     }
 
-    for (port, exception) in &balance.exceptions {
-        let single = Frontend::one(at.vip, at.proto, *port);
-        balance_chain(plan, &single, exception, table);
-        rules.push(format!("tcp dport {port} goto {}", name(&single)));
-    }
-
     rules.extend(affinity::recall(plan, at, balance));
     rules.extend(match balance.schedule.pick {
         Pick::Hash(hash) if balance.affinity_secs.is_none() => {
@@ -279,6 +273,7 @@ fn nat(plan: &LbPlan, table: &mut Table) {
     table.chain("lb_legs", rules);
 
     let rules = rules![
+        retry::choices(plan, table),
         "iifname \"{VETH_PREFIX}*\" goto lb_legs",
         "iifname \"{HOST_VETH_FAR}\" goto lb_vips",
     ];
@@ -331,7 +326,7 @@ fn twins(plan: &LbPlan, family: Family) -> Vec<String> {
     let frontends = plan.direct.iter().filter(|at| plan.is_direct(at, family));
     let balances = frontends.filter_map(|at| plan.services.get(at));
     let direct = balances.flat_map(|balance| {
-        let local = balance.chosen().filter(|ip| plan.local.contains(ip));
+        let local = balance.reachable().filter(|ip| plan.local.contains(ip));
         local.map(move |ip| format!("{} . {}", family.address(&plan.plan, ip), balance.target))
     });
     let direct: BTreeSet<String> = direct.collect();

@@ -95,7 +95,7 @@ impl Walk {
 
 /// The finalizer of SplitMix64 (Steele et al., OOPSLA 2014). It must never change, because all
 /// nodes must agree.
-pub(super) fn mix(value: u64) -> u64 {
+pub(crate) fn mix(value: u64) -> u64 {
     let mut z = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

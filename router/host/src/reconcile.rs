@@ -17,7 +17,7 @@ pub(crate) mod namespaces;
 mod old_connections;
 pub mod pace;
 mod published_path;
-mod refusals;
+mod retries;
 mod routed;
 pub mod thread;
 pub mod unmatched;

@@ -64,11 +64,13 @@ pub use linux::container::dns_redirect::{DnsRedirect, Queries, RedirectTarget, u
 pub use linux::container::engine_resolver::{ENGINE_RESOLVER, ResolverAccess};
 pub use linux::container::engine_veth::{complete_engine_veth, disable_ipv6, has_ipv6_disabled};
 pub use linux::container::group_socket::GroupSocket;
+pub use linux::container::handshakes::{Caught, Handshakes, Way};
 pub use linux::container::limits::LimitReport;
 pub use linux::container::pseudo_clients;
 pub use linux::container::routes::{
     apply_container_routes, container_defects, has_other_default_route, other_routes,
 };
+pub use linux::container::segment::Offer;
 pub use linux::container::stale_tcp::{TcpEnd, TcpLink};
 pub use linux::container::veth::{AttachedVeth, VethSpec};
 pub use linux::fast::fastpath::FastTable;
@@ -85,8 +87,9 @@ pub use linux::namespace::simulated::{is_orphan, orphans, remove_netns};
 pub use linux::namespace::weft_netns::{Origin, WeftNetns};
 pub use linux::netlink::conntrack::Forgotten;
 pub use linux::netlink::sock_diag::{
-    Attempts, EndedFlows, Listener, TcpFlow, TcpProgress, tcp_established_here, tcp_flows,
-    tcp_flows_here, tcp_is_finishing, tcp_is_open, tcp_listeners, tcp_listeners_here, tcp_served,
+    Attempts, EndedFlows, Listener, TcpFlow, TcpProgress, Unfinished, tcp_established_here,
+    tcp_flows, tcp_flows_here, tcp_is_finishing, tcp_is_open, tcp_listeners, tcp_listeners_here,
+    tcp_served, tcp_unfinished_here,
 };
 pub use linux::netlink::transactions::ForeignChanges;
 pub use linux::nftables::host_firewall::blocked_ports_in;

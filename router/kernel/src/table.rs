@@ -61,7 +61,10 @@ fn commands_with(
 pub(crate) fn is_dynamic(set: &Set) -> bool {
     matches!(
         set.kind,
-        SetKind::Dynamic(_) | SetKind::Expiring(..) | SetKind::Remembered(_)
+        SetKind::Dynamic(_)
+            | SetKind::Expiring(..)
+            | SetKind::ExpiringTypeof(..)
+            | SetKind::Remembered(_)
     )
 }
 
@@ -77,6 +80,9 @@ pub(crate) fn shrink_new(old: &Table, new: &Table, out: &mut String) {
         let unspecified = match set.types.as_str() {
             "ipv4_addr" => "0.0.0.0",
             "ipv6_addr" => "::",
+            "ipv4_addr . inet_service" => "0.0.0.0 . 0",
+            "ipv6_addr . inet_service" => ":: . 0",
+            "tcp ackseq" | "tcp sequence" => "0",
             _ => continue,
         };
         change(out, "add", name, [&unspecified]);

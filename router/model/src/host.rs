@@ -164,14 +164,14 @@ impl Publishing {
 /// A TCP port of a backend.
 pub type BackendAddr = std::net::SocketAddrV4;
 
-/// State that a host keeps for a few seconds, to send refused connections to other backends.
+/// State that a host keeps for a few seconds, to send failed connections to other backends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Retries {
-    /// Backends that have just refused a connection.
-    pub refusing: BTreeSet<BackendAddr>,
-    /// Backends whose refusals the last rules have caught. A refusal can still be on its way when
-    /// its backend has left the rules. Port 0 stands for all ports.
-    pub watched: BTreeSet<BackendAddr>,
+    /// Backends at which several clients of this host have just failed.
+    pub suspected: BTreeSet<BackendAddr>,
+    /// Backends whose failures the last rules have caught. A refusal can still be on its way when
+    /// its backend has left the rules.
+    pub watched: BTreeSet<Ipv4Addr>,
 }
 
 /// Facts about one host.

@@ -1,7 +1,7 @@
 //! Fixed names and numbers on a host and in weft's network namespace. The crates for kernel,
 //! balancer and carrier must agree on them, and don't depend on each other.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::ops::RangeInclusive;
 
 use crate::NodeId;
@@ -58,6 +58,18 @@ pub const VXLAN_PROBE: u16 = 0x88b5;
 /// Prefix of containers' interfaces in weft's namespace. The endpoint id's first ten hex digits
 /// follow.
 pub const VETH_PREFIX: &str = "wv";
+
+/// Interface in weft's namespace at which a container's SYN arrives for another backend. Its prefix
+/// makes the filters treat that SYN like the container's own.
+pub const RETRY_VETH: &str = "wv-retry";
+/// The other end of that veth, at which the daemon sends.
+pub const RETRY_VETH_FAR: &str = "wr0";
+/// Group of netfilter's log in both namespaces, by which the daemon gets failed handshakes.
+pub const RETRY_LOG: u16 = 6783;
+/// Log prefix of a SYN that the rules have held back, because the one before it got no answer.
+pub const UNANSWERED: &str = "unanswered";
+/// Packet priority of the daemon's own segments to clients, which connection tracking must not see.
+pub const UNTRACKED: u32 = 0x7700_0080;
 
 /// Name of the nft table in both namespaces.
 pub const NFT_TABLE: &str = "weft";
@@ -189,6 +201,13 @@ pub fn peer_table(number: PeerNumber) -> u32 {
 pub fn container_mac(ip: Ipv4Addr) -> [u8; 6] {
     let [a, b, c, d] = ip.octets();
     [0x02, 0x78, a, b, c, d]
+}
+
+/// Source MAC address by which the daemon names the backend for a SYN. Port 0 keeps the SYN's port.
+pub fn choice_mac(backend: SocketAddrV4) -> [u8; 6] {
+    let [a, b, c, d] = backend.ip().octets();
+    let [high, low] = backend.port().to_be_bytes();
+    [a, b, c, d, high, low]
 }
 
 /// Link-local address that a container's kernel derives from its MAC address (RFC 4291 §2.5.6,

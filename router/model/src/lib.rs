@@ -19,6 +19,7 @@ mod error_kind;
 pub mod events;
 pub mod explain;
 pub mod flows;
+pub mod handshake;
 pub mod host;
 mod id;
 pub mod in_use;

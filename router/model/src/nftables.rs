@@ -119,6 +119,8 @@ pub enum SetKind {
     /// Like `Dynamic`, but elements expire: after the time that the rule gives, or else after this
     /// time.
     Expiring(u32, Option<&'static str>),
+    /// An `Expiring` set whose type is given as an expression, such as `tcp ackseq`.
+    ExpiringTypeof(u32, &'static str),
     /// An `Expiring` set of addresses, whose elements survive when the table is replaced.
     Remembered(u32),
     Map,
@@ -198,6 +200,9 @@ impl Set {
             SetKind::Dynamic(size) => format!("type {types}; size {size}; flags dynamic;"),
             SetKind::Remembered(size) => {
                 format!("type {types}; flags dynamic,timeout; size {size};")
+            }
+            SetKind::ExpiringTypeof(size, time) => {
+                format!("typeof {types}; flags dynamic,timeout; size {size}; timeout {time};")
             }
             SetKind::Expiring(size, timeout) => {
                 let timeout = timeout.map_or(String::new(), |time| format!(" timeout {time};"));

@@ -121,6 +121,8 @@ pub struct View {
     /// Shortest round trips to peers, without small and short changes. They are measured only
     /// while a service prefers near backends.
     pub distances: BTreeMap<NodeId, Duration>,
+    /// Members with a lasting loss of packets that no other path avoids.
+    pub lossy: BTreeSet<NodeId>,
     /// Members whose tunnel ends at one of their private addresses, so that this host shares that
     /// network with them.
     pub nearby: BTreeSet<NodeId>,
@@ -235,6 +237,7 @@ impl View {
             policy_writers: BTreeMap::new(),
             advertised: BTreeMap::new(),
             distances: BTreeMap::new(),
+            lossy: BTreeSet::new(),
             nearby: BTreeSet::new(),
             closed_ports: Vec::new(),
             reservations: Vec::new(),

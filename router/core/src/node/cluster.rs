@@ -283,6 +283,7 @@ impl Cluster {
             policy_writers: replica.catalog.policy_writers(),
             advertised: view::advertised(replica),
             distances: peers.sessions().distances().collect(),
+            lossy: view::lossy(peers),
             nearby: view::nearby(replica, peers),
             admissions: view::admissions(replica),
             blocked: view::blocked(replica, ring),

@@ -338,6 +338,16 @@ pub enum Command {
         /// False if they listen on IPv6, too.
         only: bool,
     },
+    /// The same for IPv6.
+    ListenOnIpv6 {
+        id: EndpointId,
+        only: bool,
+    },
+    /// Store the ports at which a replica of this node leaves connections waiting.
+    SetStalled {
+        id: EndpointId,
+        ports: std::collections::BTreeSet<u16>,
+    },
     /// Store whether a replica of this node listens on the ports of its services.
     SetListeners {
         id: EndpointId,

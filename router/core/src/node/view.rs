@@ -81,6 +81,12 @@ fn sessions_by_peer(peers: &Peers) -> BTreeMap<NodeId, SessionInfo> {
     sessions.map(|session| (session.peer, session)).collect()
 }
 
+pub(super) fn lossy(peers: &Peers) -> BTreeSet<NodeId> {
+    let sessions = peers.sessions().peers();
+    let lossy = sessions.filter(|session| session.lasting_loss.is_some());
+    lossy.map(|session| session.peer).collect()
+}
+
 pub(super) fn tunnels(replica: &Replica, peers: &Peers, ring: &Ring) -> Vec<Tunnel> {
     let mut prefixes = ring.prefixes_by_owner(&replica.plan);
     let mut receivers = peers.receivers_by_peer();

@@ -24,7 +24,7 @@ pub(crate) struct Balance {
     /// The view and the facts from which the plan was made.
     view: Arc<View>,
     facts: LocalFacts,
-    pub(crate) plan: LbPlan,
+    pub(crate) plan: Arc<LbPlan>,
     /// Backends to which connections from this host may be translated.
     pub(crate) backends: BTreeSet<Backend>,
     /// Rules for weft's network namespace.
@@ -143,7 +143,7 @@ impl Balance {
 
         let view = view.clone();
         match last {
-            Some(last) if last.plan == plan => Self {
+            Some(last) if *last.plan == plan => Self {
                 view,
                 facts,
                 takes_over: false,
@@ -155,7 +155,7 @@ impl Balance {
                 takes_over: last.is_some_and(|last| last.hands_over(&plan)),
                 service_map: Arc::new(service_map(&plan)),
                 host: host_fragment(&plan),
-                plan,
+                plan: Arc::new(plan),
                 moves,
                 view,
                 facts,
@@ -178,18 +178,11 @@ impl Balance {
 fn backends(plan: &LbPlan) -> BTreeSet<Backend> {
     let mut backends = BTreeSet::new();
     for (at, balance) in &plan.services {
-        let exceptions = balance.exceptions.values().flat_map(|one| &one.shares);
-        backends.extend(
-            balance
-                .shares
-                .iter()
-                .chain(exceptions)
-                .map(|(ip, _)| Backend {
-                    ip: *ip,
-                    proto: at.proto,
-                    port: if at.is_range() { 0 } else { balance.target },
-                }),
-        );
+        backends.extend(balance.reachable().map(|ip| Backend {
+            ip,
+            proto: at.proto,
+            port: if at.is_range() { 0 } else { balance.target },
+        }));
     }
     backends
 }

@@ -1,222 +1,156 @@
-//! The daemon's part in sending refused connections to other backends. The balancer's rules note
-//! each backend that refuses one. A thread reads these notes, and keeps such a backend out of the
-//! rules before its clients repeat their SYN.
-//!
-//! The thread polls, because a notification would need netfilter's modules for logging.
-//!
-//! News of a closed port comes too late for some connections. So while a backend has an
-//! alternative, the rules drop its reset for a SYN (`lb/src/retry.rs`). The repeated SYN is a new
-//! connection for all filters.
+//! The thread that gives failed connections another backend (`lb/src/retry.rs`). It needs no change
+//! of rules, so it does not wait for the thread that applies them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::io::{self, Read};
+use std::net::Ipv4Addr;
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tracing::{debug, warn};
-use weft_kernel::nft::Where;
-use weft_kernel::{BackendSets, Host, WeftNetns};
-use weft_lb::LbPlan;
-use weft_model::EndpointId;
-use weft_model::host::BackendAddr;
-use weft_model::view::View;
+use weft_kernel::{Caught, Handshakes, Host, Offer, Way, WeftNetns};
+use weft_lb::{LbPlan, Next, Retrier};
+use weft_model::handshake::{Failure, Outcome};
+use weft_model::host::{BackendAddr, Retries};
 
-use crate::core_thread::Core;
+use crate::system::priority::prefer_this_thread;
 
-/// A client repeats its SYN after a second, and the new rules must be in force by then.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a backend is left out. By then its own host has reported the closed port. A client
-/// needs three seconds for two further attempts.
-const EXCLUSION: Duration = Duration::from_secs(5);
-/// How long refusals are caught after their backend has stopped getting connections.
+/// How long failures are caught after their backend has left the rules.
 const WATCH_TIME: Duration = Duration::from_secs(3);
-/// Limit for one backend. A scan of its port range would otherwise add rules for each port.
-const MAX_EXCLUDED_PORTS: usize = 16;
+/// Pause between attempts to open the sockets. During a restart, the old daemon still has them.
+const OPEN_PAUSE: Duration = Duration::from_millis(100);
+/// Number of attempts after which that is no longer the likely reason.
+const QUIET_ATTEMPTS: u32 = 300;
 
-/// Handle to the thread, which ends when the handle is dropped.
-pub(super) struct Refusals {
-    is_needed: Sender<bool>,
-    was_needed: bool,
-    /// The last time that each backend was chosen beside an alternative.
-    retried: BTreeMap<BackendAddr, Instant>,
+#[derive(Default)]
+struct Shared {
+    /// The plan of the rules that are in force.
+    plan: Option<Arc<LbPlan>>,
+    suspected: BTreeSet<BackendAddr>,
 }
 
-impl Refusals {
-    /// `on_change` gets the backends that are left out.
+/// Handle to the thread, which ends when the handle is dropped.
+pub(super) struct RetryThread {
+    _stop: UnixStream,
+    shared: Arc<Mutex<Shared>>,
+    /// The last time that each backend had an alternative.
+    watched: BTreeMap<Ipv4Addr, Instant>,
+}
+
+impl RetryThread {
+    /// `on_change` is called when other backends are suspected.
     pub(super) fn start(
-        netns: &WeftNetns,
-        host: &Host,
-        core: Core,
-        on_change: impl Fn(BTreeSet<BackendAddr>) + Send + 'static,
-    ) -> anyhow::Result<Self> {
-        let sets = [
-            BackendSets::open(Where::Netns(netns))?,
-            BackendSets::open(Where::Host(host))?,
-        ];
-        let (is_needed, updates) = channel();
+        netns: Arc<WeftNetns>,
+        host: Arc<Host>,
+        on_change: impl Fn() + Send + 'static,
+    ) -> io::Result<Self> {
+        let (stop, stopped) = UnixStream::pair()?;
+        stopped.set_read_timeout(Some(OPEN_PAUSE))?;
+        let shared = Arc::<Mutex<Shared>>::default();
+        let of_thread = shared.clone();
+        let run = move || {
+            prefer_this_thread();
+            if let Some(handshakes) = open(&netns, &host, &stopped)
+                && let Err(error) = serve(&handshakes, &of_thread, &stopped, on_change)
+            {
+                warn!(%error, "failed connections no longer get another backend");
+            }
+        };
         std::thread::Builder::new()
-            .name("weft-refusals".to_owned())
-            .spawn(move || watch(&sets, &core, &updates, on_change))?;
+            .name("weft-retries".to_owned())
+            .spawn(run)?;
         Ok(Self {
-            is_needed,
-            was_needed: false,
-            retried: BTreeMap::new(),
+            _stop: stop,
+            shared,
+            watched: BTreeMap::new(),
         })
     }
 
-    /// Returns the backends whose refusals the plan after `last` must still catch.
-    pub(super) fn watched(&mut self, last: Option<&LbPlan>, now: Instant) -> BTreeSet<BackendAddr> {
-        let retried = last.into_iter().flat_map(|plan| &plan.retry.retried);
-        self.retried.extend(retried.map(|backend| (*backend, now)));
-        self.retried.retain(|_, time| now - *time < WATCH_TIME);
-        self.retried.keys().copied().collect()
+    /// Returns the inputs for the next plan.
+    pub(super) fn facts(&mut self, now: Instant) -> Retries {
+        let shared = self.shared.lock();
+        let choices = shared.plan.iter().flat_map(|plan| &plan.retry.choices);
+        self.watched.extend(choices.map(|one| (*one.ip(), now)));
+        self.watched.retain(|_, time| now - *time < WATCH_TIME);
+        Retries {
+            suspected: shared.suspected.clone(),
+            watched: self.watched.keys().copied().collect(),
+        }
     }
 
-    /// Lets the thread sleep while the rules can't note anything.
-    pub(super) fn on_plan(&mut self, plan: &LbPlan) {
-        let is_needed = !plan.retry.watched.is_empty();
-        if std::mem::replace(&mut self.was_needed, is_needed) != is_needed {
-            let _ = self.is_needed.send(is_needed);
-        }
+    /// Must be called when the plan's rules are in force.
+    pub(super) fn on_plan(&self, plan: &Arc<LbPlan>) {
+        self.shared.lock().plan = Some(plan.clone());
     }
 }
 
-fn watch(
-    sets: &[BackendSets],
-    core: &Core,
-    updates: &Receiver<bool>,
-    on_change: impl Fn(BTreeSet<BackendAddr>),
-) {
-    let mut excluded = Exclusions::default();
-    let mut is_needed = false;
-    let mut has_failed = false;
+/// Returns `None` if the daemon stops first.
+fn open(netns: &Arc<WeftNetns>, host: &Host, mut stopped: &UnixStream) -> Option<Handshakes> {
+    let mut attempts: u32 = 0;
     loop {
-        let is_idle = !is_needed && excluded.0.is_empty();
-        match updates.recv_timeout(if is_idle {
-            Duration::MAX
-        } else {
-            POLL_INTERVAL
-        }) {
-            Ok(update) => is_needed = update,
-            Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => return,
-        }
-        let Some(view) = core.view() else {
-            continue;
-        };
-
-        let refused = read(sets, &view).inspect_err(|error| {
-            if !has_failed {
-                warn!(%error, "can't read which backends refuse connections; their clients fail");
+        attempts = attempts.saturating_add(1);
+        match Handshakes::open(netns.clone(), host) {
+            Ok(handshakes) => return Some(handshakes),
+            Err(error) if attempts == QUIET_ATTEMPTS => {
+                warn!(%error, "failed connections get no other backend; trying again");
             }
-        });
-        has_failed = refused.is_err();
-
-        let before = excluded.backends();
-        excluded.update(&view, refused.unwrap_or_default(), Instant::now());
-        let backends = excluded.backends();
-        if backends != before {
-            debug!(?backends, "backends that refuse connections");
-            on_change(backends);
+            Err(_) => {}
+        }
+        if stopped.read(&mut [0]).is_ok() {
+            return None;
         }
     }
 }
 
-fn read(sets: &[BackendSets], view: &View) -> std::io::Result<Vec<BackendAddr>> {
-    let mut refused = Vec::new();
-    for namespace in sets {
-        for name in weft_lb::REFUSED {
-            let backends = namespace.take(name)?.into_iter();
-            refused.extend(
-                backends
-                    .filter_map(|at| Some(BackendAddr::new(view.overlay_ip(at.ip())?, at.port()))),
-            );
-        }
-    }
-    Ok(refused)
-}
-
-/// The backends that are left out. No I/O.
-#[derive(Default)]
-struct Exclusions(BTreeMap<BackendAddr, Exclusion>);
-
-struct Exclusion {
-    until: Instant,
-    endpoint: EndpointId,
-    /// The backend's host has reported the port as closed since.
-    is_confirmed: bool,
-}
-
-impl Exclusions {
-    fn backends(&self) -> BTreeSet<BackendAddr> {
-        self.0.keys().copied().collect()
-    }
-
-    /// An exclusion ends early once the backend listens again, or another one has its address.
-    fn update(&mut self, view: &View, refused: Vec<BackendAddr>, now: Instant) {
-        for backend in refused {
-            let [first, last] = [0, u16::MAX].map(|port| BackendAddr::new(*backend.ip(), port));
-            let has_room = self.0.range(first..=last).count() < MAX_EXCLUDED_PORTS
-                || self.0.contains_key(&backend);
-            if has_room && let Some(endpoint) = view.endpoint_at(*backend.ip()) {
-                let exclusion = Exclusion {
-                    until: now + EXCLUSION,
-                    endpoint: endpoint.id,
-                    is_confirmed: false,
-                };
-                self.0.insert(backend, exclusion);
+fn serve(
+    handshakes: &Handshakes,
+    shared: &Mutex<Shared>,
+    stopped: &UnixStream,
+    on_change: impl Fn(),
+) -> io::Result<()> {
+    let mut retrier = Retrier::default();
+    let mut timeout = None;
+    while let Some(packets) = handshakes.wait(stopped.as_fd(), timeout)? {
+        let plan = shared.lock().plan.clone();
+        for packet in packets {
+            match (packet, &plan) {
+                (Caught::Syn(handshake, offer), _) => retrier.on_syn(handshake, offer),
+                (Caught::Failure(failure, way, offer), Some(plan)) => {
+                    let next = retrier.on_failure(plan, failure, offer, Instant::now());
+                    // The client repeats its SYN in any case.
+                    if let Err(error) = carry_out(handshakes, &failure, way, next) {
+                        debug!(%error, ?failure, "can't retry a connection");
+                    }
+                }
+                (Caught::Failure(..), None) => {}
             }
         }
 
-        self.0.retain(|backend, exclusion| {
-            let endpoint = view.endpoint_at(*backend.ip());
-            let Some(endpoint) = endpoint.filter(|e| e.id == exclusion.endpoint) else {
-                return false;
-            };
-            let is_closed = endpoint.health().listeners.lacks(backend.port());
-            let has_reopened = exclusion.is_confirmed && !is_closed;
-            exclusion.is_confirmed = is_closed;
-            now < exclusion.until && !has_reopened
-        });
+        let now = Instant::now();
+        let (suspected, end) = retrier.suspected(now);
+        timeout = end.map(|end| end - now + Duration::from_millis(1));
+        if shared.lock().suspected != suspected {
+            debug!(?suspected, "backends at which several clients fail");
+            shared.lock().suspected = suspected;
+            on_change();
+        }
     }
+    Ok(())
 }
 
-#[cfg(test)]
-mod tests {
-    use weft_model::objects::{Endpoint, HEALTH_LABEL};
-    use weft_model::{AddressPlan, ClusterId, NodeId};
-
-    use super::*;
-
-    fn view(id: u8, health: &str) -> View {
-        let cluster = ClusterId([1; 16]);
-        let node = NodeId([1; 32]);
-        let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &cluster).unwrap();
-        let mut view = View::empty(node, cluster, plan);
-        let mut endpoint = Endpoint::new(EndpointId([id; 8]), node, [10, 32, 0, 7].into());
-        endpoint
-            .labels
-            .insert(HEALTH_LABEL.to_owned(), health.to_owned());
-        view.endpoints.push(endpoint);
-        view
-    }
-
-    /// Returns whether a backend is still left out after these views, one per second.
-    fn is_excluded_after(views: &[View]) -> bool {
-        let mut now = Instant::now();
-        let mut excluded = Exclusions::default();
-        excluded.update(&view(1, ""), vec!["10.32.0.7:80".parse().unwrap()], now);
-        for view in views {
-            now += Duration::from_secs(1);
-            excluded.update(view, Vec::new(), now);
-        }
-        !excluded.backends().is_empty()
-    }
-
-    #[test]
-    fn an_exclusion_ends_by_news_or_by_time() {
-        assert!(is_excluded_after(&[view(1, ""), view(1, "closed=80")]));
-        assert!(!is_excluded_after(&[view(1, "closed=80"), view(1, "")]));
-        assert!(!is_excluded_after(&[view(2, "")]));
-        assert!(!is_excluded_after(&vec![view(1, ""); 5]));
+fn carry_out(
+    handshakes: &Handshakes,
+    failure: &Failure,
+    way: Way,
+    next: Next<Offer>,
+) -> io::Result<()> {
+    match next {
+        Next::Repeat { syn, to, backend } => handshakes.repeat(failure, way, &syn, to, backend),
+        Next::Prompt => handshakes.prompt(failure, way),
+        Next::GiveUp if failure.outcome == Outcome::Refused => handshakes.refuse(failure, way),
+        Next::GiveUp => Ok(()),
     }
 }

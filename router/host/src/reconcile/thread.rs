@@ -24,7 +24,7 @@ use weft_kernel::{
     filter, nft, plan_host, plan_netns,
 };
 use weft_lb::{CatchUps, host_catch_ups, netns_catch_ups};
-use weft_model::host::{BackendAddr, LocalFacts, Publishing, Tracked};
+use weft_model::host::{LocalFacts, Publishing, Tracked};
 use weft_model::isolation::Isolation;
 use weft_model::layout::VXLAN_PORT;
 use weft_model::nftables::Table;
@@ -48,7 +48,7 @@ use super::jobs::{Basis, InterfaceChange, Job, Jobs, Queue};
 use super::namespaces::{Namespaces, SharedNamespaces};
 use super::pace::{RESYNC_INTERVAL, resync_interval, resync_pause};
 use super::published_path::PublishedPathState;
-use super::refusals::Refusals;
+use super::retries::RetryThread;
 use super::routed::Routed;
 use super::unmatched::Recorded;
 use super::vxlan::VxlanDevices;
@@ -109,8 +109,6 @@ pub struct Kernel {
     names_applied: Arc<AtomicU64>,
     /// The host's firewall, as of the last pass.
     pub firewall: watch::Sender<Arc<Firewall>>,
-    /// Backends that have just refused a connection.
-    pub(crate) refusing: watch::Sender<BTreeSet<BackendAddr>>,
     pub(crate) counted: watch::Sender<CountedFrontends>,
 }
 
@@ -170,7 +168,6 @@ impl Kernel {
             lookups: SharedLookups::default(),
             names_applied: Arc::default(),
             firewall: watch::Sender::new(host.read_firewall()?),
-            refusing: watch::Sender::default(),
             counted: watch::Sender::default(),
         };
 
@@ -178,12 +175,10 @@ impl Kernel {
         let handle = kernel.clone();
         let saver = Saver::start(record.file.clone(), move || handle.trigger())?;
         let handle = kernel.clone();
-        let refusals = Refusals::start(&weft_netns, &host, core.clone(), move |backends| {
-            handle.refusing.send_replace(backends);
-            handle.trigger();
-        })?;
+        let retries =
+            RetryThread::start(weft_netns.clone(), host.clone(), move || handle.trigger())?;
         let worker = Worker {
-            refusals,
+            retries,
             vxlan: VxlanDevices::new(weft_netns.clone(), host.clone(), core.clone()),
             fast: FastPathState::new(weft_netns.clone()),
             published_path: PublishedPathState::new(weft_netns.clone()),
@@ -383,7 +378,7 @@ struct Worker {
     isolation: IsolationTables,
     routed: Routed,
     flows: Flows,
-    refusals: Refusals,
+    retries: RetryThread,
     bandwidth: BandwidthLimits,
     connection_limits: ConnectionLimits,
     open_connections: OpenConnections,
@@ -490,7 +485,6 @@ impl Worker {
         let mut facts = self.facts(&view, inputs);
         let reachable = self.routed.reachable(&view);
         let mut balance = Balance::of(&reachable, facts.clone(), self.balance.take());
-        self.refusals.on_plan(&balance.plan);
         let counted = balance.counted();
         if *self.kernel.counted.borrow() != counted {
             self.kernel.counted.send_replace(counted);
@@ -503,6 +497,9 @@ impl Worker {
         // Filters come first: an address must not work before it is policed, and nothing is
         // forwarded unfiltered.
         let netns_rules = self.netns_rules(&policed, &facts, &balance, refuses_ended);
+        if netns_rules.is_ok() {
+            self.retries.on_plan(&balance.plan);
+        }
         let mut host_plan = plan_host(&view, &facts).with_ports(balance.forwarded(), &self.ports);
         let host_rules = self.host_rules(&policed, &facts, &mut host_plan, &balance);
         let rules = netns_rules.clone().and(host_rules.clone());
@@ -585,9 +582,7 @@ impl Worker {
         facts.kube_proxy = inputs.kube_proxy;
         facts.publishing = inputs.publishing;
         facts.forwards_directly = self.published_path.is_active && facts.externals.is_empty();
-        let last_plan = self.balance.as_ref().map(|balance| &balance.plan);
-        facts.retries.watched = self.refusals.watched(last_plan, Instant::now());
-        facts.retries.refusing = self.kernel.refusing.borrow().clone();
+        facts.retries = self.retries.facts(Instant::now());
 
         let lookups = self.kernel.lookups.lock();
         facts.outside.names = lookups.usable(view, seconds());

@@ -1,19 +1,21 @@
 //! Reads the listening sockets of this host's containers, and reports what clients must know of them.
 //! The kernel does not announce new sockets, so the reading is repeated.
 //!
-//! The report is `starting` until the first socket opens, and `closed=80,443` for balanced ports
-//! without one.
+//! The report is `starting` until the first socket opens, `closed=80,443` for balanced ports
+//! without one, and `stalled=80` for those whose program accepts no connections.
 
 mod families;
+mod redirects;
 mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tracing::{debug, warn};
 use weft_core::node::Command;
-use weft_kernel::NetnsWorker;
+use weft_kernel::{Listener, NetnsWorker, Unfinished};
 use weft_life::{Attachment, Namespace};
 use weft_model::objects::{Endpoint, Listeners};
 use weft_model::view::View;
@@ -23,8 +25,9 @@ use super::Services;
 use crate::containers::{Containers, Ipv4OnlyPorts};
 use crate::system::in_netns::run_in_netns;
 use crate::system::listeners::listening;
-use replicas::Watch;
+use redirects::Redirects;
 pub use replicas::reachable_ports;
+use replicas::{History, Watch};
 
 /// Most servers open their sockets soon after the start.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
@@ -34,6 +37,43 @@ const LONGEST_PAUSE: [Duration; 2] = [Duration::from_secs(5), Duration::from_sec
 /// A replica gets no connections until its listener is noticed. That takes this long, or a tenth of
 /// the time for which its port was closed.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
+
+/// Replicas are read this often, because clients fail until a frozen one is noticed.
+const PAUSE_PER_REPLICA: Duration = Duration::from_millis(50);
+const SHORTEST_REPLICA_PAUSE: Duration = Duration::from_millis(250);
+
+/// The sockets of a container.
+struct Reading {
+    sockets: Vec<SocketAddr>,
+    /// The same with their queues. Empty on a kernel that can't list these.
+    listeners: Vec<Listener>,
+    unfinished: Vec<Unfinished>,
+    has_ipv6: bool,
+}
+
+impl Reading {
+    /// Reads the calling thread's namespace. Listing connections takes milliseconds, so that is
+    /// done only if some are waiting at a `watched` port.
+    fn here(ip6: Ipv6Addr, watched: &BTreeSet<u16>) -> Self {
+        let listeners = weft_kernel::tcp_listeners_here();
+        let sockets = match &listeners {
+            Ok(listeners) => listeners.iter().map(|one| one.at).collect(),
+            Err(_) => listening(Proto::Tcp),
+        };
+        let listeners = listeners.unwrap_or_default();
+        let is_queued = |one: &Listener| one.waiting > 0 && watched.contains(&one.at.port());
+        let unfinished = match listeners.iter().any(is_queued) {
+            true => weft_kernel::tcp_unfinished_here().unwrap_or_default(),
+            false => Vec::new(),
+        };
+        Self {
+            sockets,
+            listeners,
+            unfinished,
+            has_ipv6: families::has_address(ip6),
+        }
+    }
+}
 
 /// The checks of one run of a container.
 struct Check {
@@ -49,6 +89,8 @@ struct Check {
     reported: Listeners,
     has_listened: bool,
     closed_since: Option<Instant>,
+    history: History,
+    redirects: Redirects,
 }
 
 struct Checker {
@@ -95,25 +137,18 @@ fn pauses(containers: usize) -> Backoff {
 
 impl Checker {
     async fn run(mut self) {
-        let refusals = self.services.kernel.refusing.subscribe();
         let changes = self.services.containers.changes();
-        let mut passes = self
-            .services
-            .core
-            .passes()
-            .also_on(changes)
-            .also_on(refusals.clone());
+        let mut passes = self.services.core.passes().also_on(changes);
         // The containers of an earlier daemon have their servers already.
         let mut first_pause = Duration::ZERO;
         let mut watches = BTreeMap::new();
         let mut watched = None;
 
         while let Some(view) = passes.next().await {
-            let refusing = refusals.borrow().clone();
             // With thousands of services, this takes longer than the checks.
-            if watched != Some((view.revision, refusing.clone())) {
-                watches = replicas::watches(&view, &refusing);
-                watched = Some((view.revision, refusing));
+            if watched != Some(view.revision) {
+                watches = replicas::watches(&view);
+                watched = Some(view.revision);
             }
             self.check_due(&view, &watches, first_pause).await;
             first_pause = FIRST_PAUSE;
@@ -141,6 +176,9 @@ impl Checker {
             attachments.all().filter_map(number).collect()
         };
         let pauses = pauses(namespaces.len());
+        let replicas = u32::try_from(watches.len()).unwrap_or(u32::MAX);
+        let replica_pause =
+            (PAUSE_PER_REPLICA * replicas).clamp(SHORTEST_REPLICA_PAUSE, pauses.max);
         let now = Instant::now();
 
         let mut before = std::mem::take(&mut self.checks);
@@ -157,7 +195,9 @@ impl Checker {
                 check.watch = watch.cloned();
                 check.reported = reported.clone();
                 self.check(view, endpoint, &mut check).await;
-                check.schedule(now, pauses, has_news);
+                let has_ports = watch.is_some_and(|watch| !watch.ports.is_empty());
+                let max = if has_ports { replica_pause } else { pauses.max };
+                check.schedule(now, Backoff { max, ..pauses }, has_news);
             }
             self.checks.insert(endpoint.id, check);
         }
@@ -171,24 +211,46 @@ impl Checker {
         let Some(netns) = self.services.containers.namespace_of(id) else {
             return;
         };
-        let read = move || Ok((listening(Proto::Tcp), families::has_address(ip6)));
-        let Ok((sockets, has_ipv6)) = run_in_netns(&self.worker, &Arc::new(netns), read).await
-        else {
+        let watched = check
+            .watch
+            .iter()
+            .flat_map(|watch| &watch.ports)
+            .copied()
+            .collect();
+        let read = move || Ok(Reading::here(ip6, &watched));
+        let Ok(reading) = run_in_netns(&self.worker, &Arc::new(netns), read).await else {
             return;
         };
 
-        let only = families::is_ipv4_only(&sockets, ip, ip6);
+        let sockets = &reading.sockets;
+        let only = families::is_ipv4_only(sockets, ip, ip6);
         if self.has_ipv6 && only != endpoint.health().ipv4_only {
             self.report(id, Command::ListenOnIpv4 { id, only });
         }
-        if has_ipv6 {
-            check.ipv4_only = families::ipv4_only_ports(&sockets, ip, ip6);
+        let only = families::is_ipv6_only(&reading.listeners, ip, ip6);
+        if only != endpoint.health().ipv6_only {
+            self.report(id, Command::ListenOnIpv6 { id, only });
+        }
+        if reading.has_ipv6 {
+            check.ipv4_only = families::ipv4_only_ports(sockets, ip, ip6);
+        }
+
+        let ports = self.stalled(id, check, &reading);
+        if ports != endpoint.health().stalled {
+            self.report(id, Command::SetStalled { id, ports });
         }
 
         let listeners = match &check.watch {
             Some(watch) => {
-                let open =
-                    watch.open_ports(&sockets, reachable_ports(&sockets, endpoint, &view.plan));
+                let mut open =
+                    watch.open_ports(sockets, reachable_ports(sockets, endpoint, &view.plan));
+                open.extend(
+                    check
+                        .redirects
+                        .among(&watch.ports - &open, ip, sockets)
+                        .await,
+                );
+                let open = check.history.bridge_gaps(open, Instant::now());
                 check.has_listened |=
                     !open.is_empty() || matches!(check.reported, Listeners::Closed(_));
                 watch.judge(&open, check.has_listened)
@@ -202,6 +264,26 @@ impl Checker {
         if listeners != check.reported {
             self.report(id, Command::SetListeners { id, listeners });
         }
+    }
+
+    fn stalled(&self, id: EndpointId, check: &mut Check, reading: &Reading) -> BTreeSet<u16> {
+        let Some(watch) = &check.watch else {
+            check.history = History::default();
+            return BTreeSet::new();
+        };
+
+        let Reading {
+            listeners,
+            unfinished,
+            ..
+        } = reading;
+        let stalled = check
+            .history
+            .stalled(watch, listeners, unfinished, Instant::now());
+        let details = self.services.containers.attachments().details(&id);
+        let is_paused = details.is_some_and(|details| details.is_paused);
+        let ports = if is_paused { &watch.ports } else { &stalled };
+        ports.iter().copied().take(Listeners::MAX_CLOSED).collect()
     }
 
     fn is_of_docker(&self, id: EndpointId) -> bool {
@@ -231,6 +313,8 @@ impl Check {
             reported: Listeners::Open,
             has_listened: false,
             closed_since: None,
+            history: History::default(),
+            redirects: Redirects::default(),
         }
     }
 
@@ -240,7 +324,8 @@ impl Check {
             Some(since) => {
                 (now.saturating_duration_since(since) / 10).clamp(SHORTEST_PAUSE, pauses.max)
             }
-            None if had_news => FIRST_PAUSE,
+            None if self.history.has_queue() => SHORTEST_REPLICA_PAUSE,
+            None if had_news => FIRST_PAUSE.min(pauses.max),
             None => pauses.after(self.pause),
         };
         self.next = now + self.pause;

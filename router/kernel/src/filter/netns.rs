@@ -7,8 +7,8 @@ use weft_model::Proto;
 use weft_model::claims;
 use weft_model::host::LocalFacts;
 use weft_model::layout::{
-    HOST_VETH_FAR, IPV6_MIN_MTU, UDP_CARRIER, VETH_PREFIX, VXLAN_CARRIERS, carriers_text,
-    container_mac, mac_text,
+    HOST_VETH_FAR, IPV6_MIN_MTU, RETRY_VETH, UDP_CARRIER, VETH_PREFIX, VXLAN_CARRIERS,
+    carriers_text, container_mac, mac_text,
 };
 use weft_model::nftables::{Family, Policy, SetKind, Table, anonymous};
 use weft_model::rules;
@@ -220,6 +220,8 @@ fn raw_chains(table: &mut Table, view: &View, local: &LocalFacts) {
         "iifname . ip saddr . ether saddr @base_legs4 goto base_plain",
         "icmpv6 type {ND} drop",
         "iifname . ip6 saddr . ether saddr @base_legs6 goto base_plain",
+        // Only the daemon sends there, and only SYNs that have passed the rules above.
+        "iifname \"{RETRY_VETH}\" goto base_plain",
         "counter drop",
     ];
     table.chain("base_legs", rules);

@@ -3,6 +3,7 @@
 pub(crate) mod conntrack;
 pub(crate) mod groups;
 pub(crate) mod nexthop;
+pub(crate) mod nflog;
 pub(crate) mod nfnetlink;
 pub(crate) mod nft_subscription;
 pub(crate) mod raw;

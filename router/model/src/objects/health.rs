@@ -151,7 +151,12 @@ pub struct Health {
     pub stopping: Option<u64>,
     /// Its servers listen on IPv4 only.
     pub ipv4_only: bool,
+    /// Its servers listen on IPv6 only.
+    pub ipv6_only: bool,
     pub listeners: Listeners,
+    /// Ports at which a replica listens, but leaves connections waiting. At most
+    /// [`Listeners::MAX_CLOSED`].
+    pub stalled: BTreeSet<u16>,
     /// Result of each service's check.
     pub services: BTreeMap<ServiceName, HealthState>,
 }

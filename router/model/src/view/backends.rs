@@ -10,20 +10,17 @@ use crate::objects::{
 use crate::traffic::Traffic;
 use crate::{EndpointId, NodeId, Proto};
 
-/// Most backends that can refuse a connection for no reported reason before the client gets the
-/// refusal. Each costs the client one repetition of its SYN.
-const MAX_RETRIES: usize = 2;
-
 /// The reasons against a replica, the gravest first. The least value wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Objections {
-    /// This host has just seen it refuse a connection.
-    is_refusing: bool,
     is_closed: bool,
     is_unhealthy: bool,
     is_draining: bool,
     /// It has not passed its own check, and the service has no check that overrules this.
     is_unhealthy_by_itself: bool,
+    is_stalled: bool,
+    /// Most clients come over IPv4.
+    lacks_ipv4: bool,
 }
 
 /// The ports of the backends that a connection can be for.
@@ -45,40 +42,53 @@ impl BackendPort {
     }
 }
 
-/// The backends of a service for one port, ordered by address.
+/// The backends of a service for one port.
 #[derive(Debug, Default)]
 pub struct Backends<'a> {
-    /// They get new connections.
+    /// They get new connections. Ordered by address.
     pub chosen: Vec<&'a Endpoint>,
     /// They would get new connections without the chosen ones.
     pub standby: Vec<&'a Endpoint>,
-    /// A connection that a chosen backend refuses may succeed at another one.
-    pub can_retry: bool,
+    /// Those on standby that may get a connection which the chosen ones don't accept, in groups
+    /// of equal rank, the best first.
+    pub fallbacks: Vec<Vec<&'a Endpoint>>,
+    /// Those fallbacks that may accept a connection and then fail its request.
+    pub unwell: Vec<&'a Endpoint>,
 }
 
 impl<'a> Backends<'a> {
     fn rank(candidates: Vec<&'a Endpoint>, judge: impl Fn(&Endpoint) -> Objections) -> Self {
-        let judged: Vec<_> = candidates.into_iter().map(|e| (judge(e), e)).collect();
-        let Some(best) = judged.iter().map(|(objections, _)| *objections).min() else {
-            return Self::default();
-        };
-
-        // The report of a closed port can be outdated, so such a backend is worth an attempt.
-        let untried = judged.iter().filter(|(one, _)| !one.is_refusing).count();
-        let unexplained = judged
-            .iter()
-            .filter(|(one, _)| one.is_refusing && !one.is_closed && !one.is_draining);
-        let mut backends = Self {
-            can_retry: !best.is_closed && untried > 1 && unexplained.count() < MAX_RETRIES,
-            ..Self::default()
-        };
-        for (objections, endpoint) in judged {
-            match objections == best {
-                true => backends.chosen.push(endpoint),
-                false => backends.standby.push(endpoint),
-            }
+        let mut groups: BTreeMap<Objections, Vec<&Endpoint>> = BTreeMap::new();
+        for endpoint in candidates {
+            groups.entry(judge(endpoint)).or_default().push(endpoint);
         }
-        backends
+
+        let chosen = groups.pop_first().map(|(_, best)| best);
+        let standby = groups.values().flatten().copied().collect();
+        groups.retain(|objections, _| !objections.is_draining);
+        let unwell = groups.iter().filter(|(objections, _)| {
+            objections.is_unhealthy || objections.is_unhealthy_by_itself || objections.is_stalled
+        });
+        Self {
+            unwell: unwell.flat_map(|(_, group)| group).copied().collect(),
+            chosen: chosen.unwrap_or_default(),
+            standby,
+            fallbacks: groups.into_values().collect(),
+        }
+    }
+
+    /// Ranks suspected backends behind their equals. The fault may be this host's or its clients',
+    /// so at least half of them stay, and all do if all are suspected.
+    fn demote(&mut self, service: &Service, is_suspected: impl Fn(&Endpoint) -> bool) {
+        let used = self.chosen.iter().filter(|e| service.weight(e) > 0);
+        let count = used.clone().count();
+        let mut suspected: Vec<&Endpoint> = used.filter(|e| is_suspected(e)).copied().collect();
+        if (1..count).contains(&suspected.len()) {
+            suspected.truncate(count / 2);
+            self.chosen.retain(|e| !suspected.contains(e));
+            self.standby.extend(&suspected);
+            self.fallbacks.insert(0, suspected);
+        }
     }
 }
 
@@ -91,11 +101,7 @@ pub fn drained_nodes(endpoints: &[Endpoint]) -> BTreeSet<NodeId> {
 
 /// The state of an outside target that its gateway can't reach.
 fn unreachable(endpoint: &Endpoint) -> Option<HealthState> {
-    let why = endpoint.target_state().failure.as_ref()?;
-    Some(HealthState {
-        result: CheckResult::failing(why),
-        since: None,
-    })
+    endpoint.target_state().failure.as_deref().map(failing)
 }
 
 fn not_listening(listeners: &Listeners, port: u16) -> HealthState {
@@ -113,22 +119,40 @@ fn not_listening(listeners: &Listeners, port: u16) -> HealthState {
     }
 }
 
+fn stalled_port(service: &Service, endpoint: &Endpoint) -> Option<u16> {
+    let mut stalled = endpoint.health().stalled.iter().copied();
+    stalled.find(|port| service.single_tcp_targets().any(|target| target == *port))
+}
+
+fn failing(why: &str) -> HealthState {
+    HealthState {
+        result: CheckResult::failing(why),
+        since: None,
+    }
+}
+
 impl View {
     /// Returns the backends for connections to one port, through the virtual IP and published
-    /// ports. `is_refusing` has what this host has seen of that port. Containers of internal
+    /// ports. `is_suspected` has what this host has seen of that port. Containers of internal
     /// networks are left out.
     pub fn backends_at(
         &self,
         service: &Service,
         port: BackendPort,
-        is_refusing: impl Fn(&Endpoint) -> bool,
+        is_suspected: impl Fn(&Endpoint) -> bool,
     ) -> Backends<'_> {
         let candidates = self.candidates(service, |e| self.is_balanced(service, e));
-        Backends::rank(candidates, |endpoint| Objections {
-            is_refusing: is_refusing(endpoint),
-            is_closed: self.is_closed_at(endpoint, port),
-            ..self.objections(service, endpoint)
-        })
+        let mut backends = Backends::rank(candidates, |endpoint| {
+            let health = endpoint.health();
+            Objections {
+                is_closed: self.is_closed_at(endpoint, port),
+                is_stalled: matches!(port, BackendPort::Tcp(port) if health.stalled.contains(&port)),
+                lacks_ipv4: port != BackendPort::Udp && health.ipv6_only,
+                ..self.objections(service, endpoint)
+            }
+        });
+        backends.demote(service, is_suspected);
+        backends
     }
 
     /// Returns the backends that get this traffic, which has the port of the virtual IP.
@@ -177,6 +201,7 @@ impl View {
             is_closed: has_checks && endpoint.health().listeners == Listeners::Starting,
             is_unhealthy: has_checks && !self.passes_own_check(endpoint),
             is_draining: self.is_draining(endpoint),
+            is_stalled: has_checks && !endpoint.health().stalled.is_empty(),
             ..Objections::default()
         };
         Backends::rank(replicas, judge).chosen
@@ -191,6 +216,7 @@ impl View {
         let judge = |endpoint: &Endpoint| Objections {
             is_closed: endpoint.health().listeners != Listeners::Open,
             is_unhealthy: !self.passes_own_check(endpoint),
+            is_stalled: !endpoint.health().stalled.is_empty(),
             ..Objections::default()
         };
         others.into_iter().any(|other| {
@@ -246,11 +272,12 @@ impl View {
 
     fn objections(&self, service: &Service, endpoint: &Endpoint) -> Objections {
         Objections {
-            is_refusing: false,
             is_closed: self.is_closed(service, endpoint),
             is_unhealthy: !self.is_healthy(service, endpoint),
             is_draining: self.is_draining(endpoint),
             is_unhealthy_by_itself: !self.unchecked_health(service, endpoint).is_ready(),
+            is_stalled: stalled_port(service, endpoint).is_some(),
+            lacks_ipv4: false,
         }
     }
 
@@ -292,7 +319,23 @@ impl View {
             return not_listening(listeners, port);
         }
         let own = self.unchecked_health(service, endpoint);
-        if own.is_ready() { checked } else { own }
+        if !own.is_ready() {
+            return own;
+        }
+        if let Some(port) = stalled_port(service, endpoint) {
+            return failing(&format!(
+                "it does not accept its connections at port {port}"
+            ));
+        }
+
+        let has_ipv4 = |e: &&Endpoint| !e.health().ipv6_only;
+        let is_passed_over = !has_ipv4(&endpoint)
+            && service.has_port_of(Proto::Tcp)
+            && self.selected(service).iter().any(has_ipv4);
+        match is_passed_over {
+            true => failing("it listens only on IPv6"),
+            false => checked,
+        }
     }
 
     /// Returns the state that a backend has by itself, if the service does not judge it.

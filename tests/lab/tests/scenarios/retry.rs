@@ -1,4 +1,8 @@
-//! A connection that one backend refuses goes to another one.
+//! A connection that one backend refuses or does not answer goes to another one.
+
+mod faults;
+mod rig;
+mod schedules;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -70,7 +74,6 @@ fn is_served_by(lab: &Lab, client: &Container, to: &str, servers: &str) {
     });
 }
 
-/// Backends that are all reported as closed get connections too, but no second attempt.
 fn all_are_ready(lab: &Lab, host: &Host) {
     lab.wait("all backends are ready", 30, || {
         let text = host.weft(&["service", "inspect", "web"]).ok();
@@ -228,7 +231,7 @@ fn refusal_concerns_one_port_and_keeps_affinity() {
     let closing = usize::from(before[0] == "b");
     at_81[closing] = None;
     assert_eq!(server(&clients[0], &second), ["b", "a"][closing]);
-    assert_eq!(chosen()[1..], before[1..]);
+    assert_eq!(chosen(), before);
 }
 
 #[test]

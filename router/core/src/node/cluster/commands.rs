@@ -143,6 +143,12 @@ impl Cluster {
             Command::ListenOnIpv4 { id: which, only } => {
                 self.change_health(now, id, &which, |health| health.ipv4_only = only, out)?;
             }
+            Command::ListenOnIpv6 { id: which, only } => {
+                self.change_health(now, id, &which, |health| health.ipv6_only = only, out)?;
+            }
+            Command::SetStalled { id: which, ports } => {
+                self.change_health(now, id, &which, |health| health.stalled = ports, out)?;
+            }
             Command::SetListeners {
                 id: which,
                 listeners,

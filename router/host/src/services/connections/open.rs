@@ -2,7 +2,8 @@
 //! fast paths bypass connection tracking.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr, SocketAddrV4};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
@@ -20,7 +21,7 @@ const MAX_AGE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Source {
-    Sockets(EndpointId),
+    Sockets(EndpointId, Ipv4Addr),
     Tracking(Proto),
 }
 
@@ -47,7 +48,7 @@ impl Cache {
         let counts = backends.iter().map(|&BackendPorts { ip, ports }| {
             let endpoint = view.endpoint_at(ip).filter(|e| e.node == view.me)?;
             let source = match ports.proto {
-                Proto::Tcp if !endpoint.is_external() => Source::Sockets(endpoint.id),
+                Proto::Tcp if !endpoint.is_external() => Source::Sockets(endpoint.id, ip),
                 proto => Source::Tracking(proto),
             };
             let reading = self
@@ -94,16 +95,11 @@ impl Reading {
 /// Returns the server of each open connection.
 fn servers(source: Source, services: &Services) -> Option<Vec<SocketAddr>> {
     match source {
-        Source::Sockets(endpoint) => {
+        Source::Sockets(endpoint, ip) => {
             let netns = services.containers.namespace_of(endpoint)?;
-            let mut ends = weft_kernel::inside(netns.as_fd(), weft_kernel::tcp_established_here)
+            weft_kernel::inside(netns.as_fd(), || unfinished(ip))
                 .ok()?
-                .ok()?;
-            // The daemon's relay for the PROXY protocol has a second connection in the container.
-            let is_inner =
-                |client: IpAddr, server: IpAddr| client.is_loopback() || client == server;
-            ends.retain(|end| end.is_answering && !is_inner(end.there.ip(), end.here.ip()));
-            Some(ends.iter().map(|end| end.here).collect())
+                .ok()
         }
         Source::Tracking(proto) => {
             let mut flows = services.weft_netns.flows(proto).ok()?;
@@ -111,4 +107,24 @@ fn servers(source: Source, services: &Services) -> Option<Vec<SocketAddr>> {
             Some(flows.iter().map(|flow| flow.translated_to).collect())
         }
     }
+}
+
+/// Returns the server of each connection that the calling thread's container has not finished. A
+/// frozen program finishes none, although its clients give up.
+fn unfinished(ip: Ipv4Addr) -> io::Result<Vec<SocketAddr>> {
+    let listeners = weft_kernel::tcp_listeners_here()?;
+    let queued = listeners.iter().flat_map(|listener| {
+        let server = SocketAddr::new(ip.into(), listener.at.port());
+        std::iter::repeat_n(server, listener.waiting as usize)
+    });
+
+    // The daemon's relay for the PROXY protocol has a second connection in the container.
+    let is_inner = |client: IpAddr, server: IpAddr| client.is_loopback() || client == server;
+    let mut ends = weft_kernel::tcp_unfinished_here()?;
+    ends.retain(|end| {
+        end.is_accepted
+            && listeners.iter().any(|one| one.at.port() == end.here.port())
+            && !is_inner(end.there.ip(), end.here.ip())
+    });
+    Ok(ends.iter().map(|end| end.here).chain(queued).collect())
 }

@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use weft_kernel::Listener;
+
 use crate::system::listeners::{Acceptance, acceptance};
 
 /// Whether the calling thread's namespace has the address.
@@ -31,6 +33,15 @@ pub(super) fn is_ipv4_only(sockets: &[SocketAddr], ip: Ipv4Addr, ip6: Ipv6Addr) 
     let is_at = |at: IpAddr| sockets.iter().any(|socket| socket.ip() == at);
     let by_ipv4 = is_at(Ipv4Addr::UNSPECIFIED.into()) || is_at(ip.into());
     by_ipv4 && !is_at(Ipv6Addr::UNSPECIFIED.into()) && !is_at(ip6.into())
+}
+
+/// Whether there are listeners on the IPv6 address, and none that accepts IPv4.
+pub(super) fn is_ipv6_only(listeners: &[Listener], ip: Ipv4Addr, ip6: Ipv6Addr) -> bool {
+    let accepts = |listener: &Listener, ip: IpAddr| {
+        acceptance(&[listener.at], (ip, listener.at.port()).into()) == Acceptance::Yes
+    };
+    let by_ipv4 = |one: &Listener| !one.is_ipv6_only && accepts(one, ip.into());
+    listeners.iter().any(|one| accepts(one, ip6.into())) && !listeners.iter().any(by_ipv4)
 }
 
 #[cfg(test)]

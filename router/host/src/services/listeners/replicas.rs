@@ -2,32 +2,33 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 
-use weft_model::host::BackendAddr;
+use weft_kernel::{Listener, Unfinished};
+use weft_lb::{AcceptQueue, QueueReading};
 use weft_model::objects::{Endpoint, Listeners};
 use weft_model::view::View;
 use weft_model::{AddressPlan, EndpointId, Proto};
 
 use crate::system::listeners::{Acceptance, acceptance};
 
+/// A port counts as open for this long after its listener has closed. Retries bridge such a gap,
+/// whereas a report would move clients with affinity for good.
+const GAP: Duration = Duration::from_millis(600);
+
 /// The reasons for watching a replica's listeners. They are read at once if any of them changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Watch {
     /// Single TCP ports that the services of several replicas lead to.
-    ports: BTreeSet<u16>,
+    pub(super) ports: BTreeSet<u16>,
     /// Ports that the daemon forwards to loopback, after a PROXY protocol header.
     proxied: BTreeSet<u16>,
-    /// Ports at which it has just refused a connection.
-    refused: BTreeSet<u16>,
     /// One of these services has no other replica that takes connections.
     is_needed: bool,
 }
 
 /// Returns this host's containers that share a TCP service with another backend.
-pub(super) fn watches(
-    view: &View,
-    refusing: &BTreeSet<BackendAddr>,
-) -> BTreeMap<EndpointId, Watch> {
+pub(super) fn watches(view: &View) -> BTreeMap<EndpointId, Watch> {
     let mut watches: BTreeMap<EndpointId, Watch> = BTreeMap::new();
     if !view.own_endpoints().any(Endpoint::is_workload) {
         return watches;
@@ -46,8 +47,6 @@ pub(super) fn watches(
             if service.has_proxy_protocol() {
                 watch.proxied.extend(service.single_tcp_targets());
             }
-            let refused = refusing.iter().filter(|backend| *backend.ip() == own.ip);
-            watch.refused.extend(refused.map(BackendAddr::port));
             watch.is_needed |= !backends.iter().any(|e| e.id != own.id && serves(e));
         }
     }
@@ -98,6 +97,62 @@ impl Watch {
     }
 }
 
+/// The earlier readings of one run of a replica.
+#[derive(Default)]
+pub(super) struct History {
+    /// Ports that count as open, and since when each has had no listener.
+    open: BTreeMap<u16, Option<Instant>>,
+    queues: BTreeMap<u16, AcceptQueue>,
+}
+
+impl History {
+    /// Whether connections were waiting at the last reading.
+    pub(super) fn has_queue(&self) -> bool {
+        !self.queues.is_empty()
+    }
+
+    /// Adds the ports that have only just closed to those that are `open`.
+    pub(super) fn bridge_gaps(&mut self, open: BTreeSet<u16>, now: Instant) -> BTreeSet<u16> {
+        self.open
+            .retain(|_, closed| now < *closed.get_or_insert(now) + GAP);
+        self.open.extend(open.into_iter().map(|port| (port, None)));
+        self.open.keys().copied().collect()
+    }
+
+    /// Returns the watched ports at which the program has stopped accepting.
+    pub(super) fn stalled(
+        &mut self,
+        watch: &Watch,
+        listeners: &[Listener],
+        sockets: &[Unfinished],
+        now: Instant,
+    ) -> BTreeSet<u16> {
+        let mut readings: BTreeMap<u16, QueueReading> = BTreeMap::new();
+        for listener in listeners {
+            if listener.waiting > 0 && watch.ports.contains(&listener.at.port()) {
+                let reading = readings.entry(listener.at.port()).or_default();
+                reading.length += listener.waiting;
+                reading.is_full |= listener.is_full;
+            }
+        }
+        for socket in sockets {
+            if let Some(reading) = readings.get_mut(&socket.here.port()) {
+                match socket.is_accepted {
+                    true => reading.accepted.insert(socket.id),
+                    false => reading.waiting.insert(socket.id),
+                };
+            }
+        }
+
+        self.queues.retain(|port, _| readings.contains_key(port));
+        let stalled = readings.into_iter().filter_map(|(port, reading)| {
+            let queue = self.queues.entry(port).or_default();
+            queue.update(reading, now).then_some(port)
+        });
+        stalled.collect()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use weft_model::{ClusterId, NodeId};
@@ -115,6 +170,26 @@ mod tests {
         };
         let open = watch.open_ports(&sockets, reachable_ports(&sockets, &endpoint, &plan));
         watch.judge(&open, has_listened)
+    }
+
+    #[test]
+    fn a_short_gap_closes_no_port() {
+        let start = Instant::now();
+        let mut history = History::default();
+        let readings = [
+            (0, true),
+            (5000, false),
+            (5250, true),
+            (5500, false),
+            (6250, false),
+        ];
+        let open = readings.map(|(millis, is_open)| {
+            let open = is_open.then_some(80).into_iter().collect();
+            history
+                .bridge_gaps(open, start + Duration::from_millis(millis))
+                .len()
+        });
+        assert_eq!(open, [1, 1, 1, 1, 0]);
     }
 
     #[test]

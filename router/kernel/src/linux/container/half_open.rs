@@ -15,7 +15,8 @@ use socket2::{Domain, SockFilter, Socket, Type};
 use weft_model::Proto;
 use weft_model::layout::VXLAN_CARRIERS;
 
-use super::stale_tcp::{ACK, Links, RST, SYN, Segment, TcpEnd, TcpLink};
+use super::segment::{ACK, RST, SYN, Segment};
+use super::stale_tcp::{Links, TcpEnd, TcpLink};
 use crate::error::{Doing, Result};
 use crate::linux::namespace::weft_netns::WeftNetns;
 use crate::linux::netlink::conntrack::translated_from;

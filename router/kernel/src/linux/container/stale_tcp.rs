@@ -7,26 +7,20 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 
 use nix::errno::Errno;
 use nix::net::if_::if_nametoindex;
 use socket2::{Domain, Protocol, Socket, Type};
 use weft_model::layout::{HOST_VETH_FAR, HOST_VETH_MAC, UDP_CARRIER, container_mac, peer_mac};
-use weft_model::{EndpointId, PeerNumber, checksum};
+use weft_model::{EndpointId, PeerNumber};
 
+use super::segment::{ACK, Offer, SYN, Segment, encode};
 use crate::error::{Doing, Result};
 use crate::linux::machine::host::Host;
 use crate::linux::namespace::weft_netns::WeftNetns;
 use crate::linux::system::sys::behind_device;
 use crate::plan::veth_name;
-
-const TCP: u8 = 6;
-pub(super) const SYN: u8 = 0x02;
-pub(super) const RST: u8 = 0x04;
-pub(super) const ACK: u8 = 0x10;
-/// A TCP header without options.
-const TCP_HEADER: usize = 20;
 
 /// One end of a TCP connection, with the addresses that its packets have on its link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,7 +106,7 @@ impl Host {
 
 /// Sends a probe by the routes of the calling thread's namespace.
 fn route(from: SocketAddr, to: SocketAddr) -> io::Result<()> {
-    let Some((_, packet)) = encode(&Segment::probe(from, to)) else {
+    let Some((_, packet)) = encode(&Segment::probe(from, to), &Offer::default()) else {
         return Ok(());
     };
 
@@ -170,7 +164,7 @@ impl Links {
     /// container can't keep the segments from the others.
     pub(super) fn send(&self, socket: &Socket, link: TcpLink, segment: &Segment) -> io::Result<()> {
         let (Some((device, mac)), Some((ether_type, packet))) =
-            (self.0.get(&link), encode(segment))
+            (self.0.get(&link), encode(segment, &Offer::default()))
         else {
             return Ok(());
         };
@@ -188,116 +182,4 @@ fn is_loss(error: &io::Error) -> bool {
         error.raw_os_error(),
         Some(libc::ENXIO | libc::ENETDOWN | libc::ENOBUFS)
     )
-}
-
-/// A TCP segment without options and data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Segment {
-    pub(super) from: SocketAddr,
-    pub(super) to: SocketAddr,
-    pub(super) sequence: u32,
-    pub(super) acknowledged: u32,
-    pub(super) flags: u8,
-}
-
-impl Segment {
-    /// Returns an acknowledgement whose numbers are almost certainly outside the window.
-    fn probe(from: SocketAddr, to: SocketAddr) -> Self {
-        Self {
-            from,
-            to,
-            sequence: 0,
-            acknowledged: 0,
-            flags: ACK,
-        }
-    }
-
-    /// Reads the headers of an IP packet. Returns `None` unless TCP follows the fixed IP header.
-    pub(super) fn parse(packet: &[u8]) -> Option<Self> {
-        let (from, to, tcp): (IpAddr, IpAddr, _) = match packet.first()? {
-            0x45 if packet.get(9) == Some(&TCP) => (
-                field::<4>(packet, 12)?.into(),
-                field::<4>(packet, 16)?.into(),
-                packet.get(20..)?,
-            ),
-            0x60..=0x6f if packet.get(6) == Some(&TCP) => (
-                field::<16>(packet, 8)?.into(),
-                field::<16>(packet, 24)?.into(),
-                packet.get(40..)?,
-            ),
-            _ => return None,
-        };
-
-        Some(Self {
-            from: SocketAddr::new(from, u16::from_be_bytes(field(tcp, 0)?)),
-            to: SocketAddr::new(to, u16::from_be_bytes(field(tcp, 2)?)),
-            sequence: u32::from_be_bytes(field(tcp, 4)?),
-            acknowledged: u32::from_be_bytes(field(tcp, 8)?),
-            flags: *tcp.get(13)?,
-        })
-    }
-}
-
-fn field<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
-    bytes.get(offset..)?.first_chunk().copied()
-}
-
-/// Builds the IP packet. Returns it with its EtherType.
-fn encode(header: &Segment) -> Option<(u16, Vec<u8>)> {
-    let Segment { from, to, .. } = header;
-    let (mut packet, pseudo, ether_type) = match (from.ip(), to.ip()) {
-        (IpAddr::V4(from), IpAddr::V4(to)) => {
-            let length = (20 + TCP_HEADER as u16).to_be_bytes();
-            let mut head = vec![0x45, 0, length[0], length[1], 0, 0, 0x40, 0, 64, TCP, 0, 0];
-            let pseudo = [from.octets(), to.octets()].concat();
-            head.extend(&pseudo);
-            let sum = checksum::of(&head);
-            head[10..12].copy_from_slice(&sum);
-            (head, pseudo, libc::ETH_P_IP)
-        }
-        (IpAddr::V6(from), IpAddr::V6(to)) => {
-            let mut head = vec![0x60, 0, 0, 0, 0, TCP_HEADER as u8, TCP, 64];
-            let pseudo = [from.octets(), to.octets()].concat();
-            head.extend(&pseudo);
-            (head, pseudo, libc::ETH_P_IPV6)
-        }
-        _ => return None,
-    };
-
-    let mut segment = Vec::with_capacity(TCP_HEADER);
-    segment.extend(from.port().to_be_bytes());
-    segment.extend(to.port().to_be_bytes());
-    segment.extend(header.sequence.to_be_bytes());
-    segment.extend(header.acknowledged.to_be_bytes());
-    segment.extend([(TCP_HEADER as u8 / 4) << 4, header.flags]);
-    segment.resize(TCP_HEADER, 0);
-
-    let covered = [&pseudo[..], &[0, TCP, 0, TCP_HEADER as u8], &segment].concat();
-    segment[16..18].copy_from_slice(&checksum::of(&covered));
-    packet.append(&mut segment);
-    Some((u16::try_from(ether_type).ok()?, packet))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn segments_are_parsed_as_encoded_unless_they_are_cut_short() {
-        for [from, to] in [
-            ["10.32.0.1:1", "10.32.0.2:2"],
-            ["[fd00::1]:1", "[fd00::2]:2"],
-        ] {
-            let segment = Segment {
-                sequence: 3,
-                acknowledged: 4,
-                ..Segment::probe(from.parse().unwrap(), to.parse().unwrap())
-            };
-            let (_, packet) = encode(&segment).unwrap();
-            assert_eq!(Segment::parse(&packet), Some(segment));
-
-            let flags = packet.len() - TCP_HEADER + 13;
-            assert!((0..=flags).all(|length| Segment::parse(&packet[..length]).is_none()));
-        }
-    }
 }

@@ -49,6 +49,7 @@ table inet weft {
   }
   chain probe_refuse { type filter hook input priority filter; policy accept;
     limit rate over 20/second accept
+    tcp dport 1 log group 1
     meta l4proto tcp reject with tcp reset
   }
   chain probe_snat { type nat hook postrouting priority srcnat; policy accept;
@@ -164,11 +165,11 @@ fn in_scratch_namespace(found_nft: bool) -> Vec<Missing> {
 
     if found_nft && let Err(error) = command::feed(PROBE) {
         missing.push(Missing {
-            what: "nf_tables with NAT, connection tracking, fib, hash and reject",
+            what: "nf_tables with NAT, connection tracking, fib, hash, log and reject",
             found: error.to_string(),
             remedy: "use a kernel with CONFIG_NF_TABLES_INET and the nft_* modules (modprobe \
                 nf_tables nft_ct nft_nat nft_masq nft_fib_inet nft_hash nft_numgen nft_limit \
-                nft_reject_inet)",
+                nft_log nfnetlink_log nft_reject_inet)",
         });
     }
     missing

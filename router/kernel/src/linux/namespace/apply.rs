@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use nix::sys::socket::SockProtocol;
-use weft_model::layout::{HOST_VETH, LOOP_VETH, VETH_PREFIX};
+use weft_model::layout::{HOST_VETH, LOOP_VETH, RETRY_VETH, VETH_PREFIX};
 
 use crate::diff::{Op, diff};
 use crate::error::{Doing, KernelError, Result};
@@ -281,7 +281,7 @@ fn is_ours(device: &str, kind: NetnsKind) -> bool {
 }
 
 pub(crate) fn is_container_veth(device: &str) -> bool {
-    device.starts_with(VETH_PREFIX)
+    device.starts_with(VETH_PREFIX) && device != RETRY_VETH
 }
 
 /// Whether the kernel itself adds the address: loopback and automatic link-local ones.

@@ -1,6 +1,8 @@
 //! Connection tracking: deletes connections of removed addresses and former backends, and finds the
 //! original destination of translated connections.
 
+pub(crate) mod handshake;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};

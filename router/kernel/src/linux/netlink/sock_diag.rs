@@ -21,6 +21,7 @@ use refusals::Refusals;
 /// kernel searches the connections of all namespaces once per IP version.
 const TCPDIAG_GETSOCK: u16 = 18;
 const INET_DIAG_INFO: u16 = 2;
+const INET_DIAG_SKV6ONLY: u16 = 11;
 /// Multicast groups `SKNLGRP_INET_TCP_DESTROY` and `SKNLGRP_INET6_TCP_DESTROY`.
 const ENDED: u32 = 1 << 0 | 1 << 2;
 /// Receive buffer in bytes. It holds the events of some thousand ended connections.
@@ -223,6 +224,10 @@ pub struct Listener {
     pub at: SocketAddr,
     /// Whether the accept queue is full, so that the kernel refuses further connections.
     pub is_full: bool,
+    /// Connections in the accept queue.
+    pub waiting: u32,
+    /// Whether a socket on `[::]` refuses IPv4.
+    pub is_ipv6_only: bool,
 }
 
 /// Returns all TCP listeners of a namespace.
@@ -252,6 +257,44 @@ fn listener(body: &[u8]) -> Option<Listener> {
     Some(Listener {
         at: read(body)?.here,
         is_full: waiting > limit,
+        waiting,
+        is_ipv6_only: attribute(body.get(MESSAGE..)?, INET_DIAG_SKV6ONLY) == Some(&[1]),
+    })
+}
+
+/// A connection that the local program has not closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Unfinished {
+    pub here: SocketAddr,
+    pub there: SocketAddr,
+    /// The kernel's cookie, which no other socket gets.
+    pub id: u64,
+    /// False while it is in the queue of a listener.
+    pub is_accepted: bool,
+}
+
+/// Returns these connections of the calling thread's namespace, also those that the remote end has
+/// closed.
+pub fn tcp_unfinished_here() -> io::Result<Vec<Unfinished>> {
+    let mut found = Vec::new();
+    if has_connections()? {
+        let socket = RawSocket::open(SockProtocol::NetlinkSockDiag)?;
+        let request = request(&[ESTABLISHED, CLOSE_WAIT], &[]);
+        socket.each(TCPDIAG_GETSOCK, DUMP, &request, |answer| {
+            found.extend(unfinished(answer.body));
+        })?;
+    }
+    Ok(found)
+}
+
+fn unfinished(body: &[u8]) -> Option<Unfinished> {
+    let Socket { here, there, .. } = read(body)?;
+    // The socket ID ends with the cookie, and the message with the inode, which accept(2) creates.
+    Some(Unfinished {
+        here,
+        there,
+        id: u64::from_ne_bytes(bytes_at(body, 4 + SOCKET_ID - 8)?),
+        is_accepted: bytes_at(body, MESSAGE - 4)? != [0; 4],
     })
 }
 

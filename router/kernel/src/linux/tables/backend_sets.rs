@@ -1,4 +1,4 @@
-//! Reads the sets in which the balancer's rules note and count backends.
+//! Reads the sets in which the balancer's rules count the connections of backends.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,7 +12,6 @@ use crate::linux::netlink::nfnetlink::{self, Batch, TableFamily, kind};
 use crate::linux::netlink::raw::{RawSocket, ip_address, protocol, push, terminated};
 use crate::linux::netlink::transactions::OwnTransactions;
 use crate::linux::tables::nft::Where;
-use crate::linux::tables::policy_sets::socket_address;
 
 const NFT_MSG_DELSETELEM: u16 = 14;
 
@@ -33,19 +32,6 @@ impl BackendSets {
             socket: socket.doing(|| "open netlink for the balancer's sets".into())?,
             transactions: place.transactions().clone(),
         })
-    }
-
-    /// Returns the elements of a set of `address . port` and empties it. A missing set has none.
-    pub fn take(&self, set: &str) -> io::Result<Vec<SocketAddr>> {
-        let keys = nfnetlink::keys_by(&self.socket, TableFamily::Inet, NFT_TABLE, set)?;
-        if keys.is_empty() {
-            return Ok(Vec::new());
-        }
-
-        // A deletion of single elements would fail as a whole if one of them has expired. A
-        // refusal that is lost in between is noted again with the client's next SYN.
-        self.clear(set)?;
-        Ok(keys.iter().filter_map(|key| socket_address(key)).collect())
     }
 
     /// Returns the counters of a set of `address . protocol . port`. A missing set has none.

@@ -72,11 +72,13 @@ pub(in crate::objects) const REPORT_LABELS: [&str; 2] = [HEALTH_LABEL, GROUPS_LA
 const WILDCARD: &str = "*";
 /// Entry in the health label of a container whose servers listen on IPv4 only.
 const IPV4_ONLY: &str = "ipv4-only";
+const IPV6_ONLY: &str = "ipv6-only";
 /// Entry of the health label after the result of a check that the backend has answered with no.
 const DECLINED: &str = "no";
 /// Entries in the health label for [`Listeners`].
 const NOT_LISTENING_YET: &str = "starting";
 const CLOSED_PORTS: &str = "closed=";
+const STALLED_PORTS: &str = "stalled=";
 /// Reason of a drain that stands for [`Health::stopping`]. Versions before 0.7.0 see only the drain.
 const STOPPING: &str = "stopping";
 /// Flags of an outside target.
@@ -386,8 +388,15 @@ impl Health {
         let mut entries = text.split(';').peekable();
         while let Some(entry) = entries.next() {
             health.ipv4_only |= entry == IPV4_ONLY;
-            if let Some(listeners) = read_listeners(entry) {
-                health.listeners = listeners;
+            health.ipv6_only |= entry == IPV6_ONLY;
+            if entry == NOT_LISTENING_YET {
+                health.listeners = Listeners::Starting;
+            }
+            if let Some(ports) = read_ports(entry, CLOSED_PORTS) {
+                health.listeners = Listeners::Closed(ports);
+            }
+            if let Some(ports) = read_ports(entry, STALLED_PORTS) {
+                health.stalled = ports;
             }
             let Some((subject, mut state)) = read_health_entry(entry) else {
                 continue;
@@ -422,6 +431,12 @@ impl Health {
         if self.ipv4_only {
             entries.push(IPV4_ONLY.to_owned());
         }
+        if self.ipv6_only {
+            entries.push(IPV6_ONLY.to_owned());
+        }
+        if !self.stalled.is_empty() {
+            entries.push(format!("{STALLED_PORTS}{}", join(&self.stalled)));
+        }
         match &self.listeners {
             Listeners::Open => {}
             Listeners::Starting => entries.push(NOT_LISTENING_YET.to_owned()),
@@ -444,16 +459,12 @@ impl Health {
     }
 }
 
-/// Parses the entry `starting`, or one such as `closed=80,443`.
-fn read_listeners(entry: &str) -> Option<Listeners> {
-    if entry == NOT_LISTENING_YET {
-        return Some(Listeners::Starting);
-    }
-
+/// Parses an entry such as `closed=80,443`.
+fn read_ports(entry: &str, prefix: &str) -> Option<BTreeSet<u16>> {
     // A service can have the name `closed`, but the result of its check is no number.
-    let ports = entry.strip_prefix(CLOSED_PORTS)?.split(',');
+    let ports = entry.strip_prefix(prefix)?.split(',');
     let ports = ports.take(Listeners::MAX_CLOSED).map(str::parse);
-    ports.collect::<Result<_, _>>().ok().map(Listeners::Closed)
+    ports.collect::<Result<_, _>>().ok()
 }
 
 /// Parses an entry such as `web=failing@1766230000:connection refused`.

@@ -126,17 +126,17 @@ fn the_hosts_own_endpoint_drains_all_of_its_containers() {
     assert_eq!(drained_nodes(&endpoints), BTreeSet::from([NODES[0]]));
 }
 
-fn at_port(view: &View, service: &Service, port: BackendPort, refusing: &[u8]) -> (Vec<u8>, bool) {
-    let found = view.backends_at(service, port, |e| refusing.contains(&e.id.0[0]));
-    let chosen = found.chosen.iter().map(|e| e.id.0[0]).collect();
-    (chosen, found.can_retry)
+/// Returns the chosen backends, and those for a retry.
+fn at_port(view: &View, service: &Service, port: BackendPort, suspects: &[u8]) -> [Vec<u8>; 2] {
+    let found = view.backends_at(service, port, |e| suspects.contains(&e.id.0[0]));
+    [found.chosen, found.fallbacks.concat()].map(|all| all.iter().map(|e| e.id.0[0]).collect())
 }
 
 #[test]
 fn a_closed_port_concerns_only_that_port_of_a_host_that_reports() {
     let view = view(["closed=80", ""]);
     let web = service(None);
-    let chosen = |view: &View, port| at_port(view, &web, port, &[]).0;
+    let chosen = |view: &View, port| at_port(view, &web, port, &[])[0].clone();
     assert_eq!(chosen(&view, BackendPort::Tcp(80)), [2]);
     for port in [
         BackendPort::Tcp(81),
@@ -150,19 +150,40 @@ fn a_closed_port_concerns_only_that_port_of_a_host_that_reports() {
 }
 
 #[test]
-fn a_refusal_is_final_once_no_other_backend_may_accept() {
+fn a_retry_may_reach_every_backend_but_a_drained_one() {
+    let ranked = |reports| at_port(&view(reports), &service(None), BackendPort::Tcp(80), &[]);
+    for report in ["starting", "closed=80", "stalled=80", "ipv6-only"] {
+        assert_eq!(ranked([report, ""]), [[2], [1]], "{report}");
+    }
+    assert_eq!(ranked(["stalled=81", ""]), [vec![1, 2], vec![]]);
+    assert_eq!(ranked(["*=draining@1", ""]), [vec![2], vec![]]);
+}
+
+#[test]
+fn suspicion_never_excludes_all_and_is_milder_than_a_report() {
     let web = service(None);
     let port = BackendPort::Tcp(80);
+    assert_eq!(at_port(&view(["", ""]), &web, port, &[2]), [[1], [2]]);
     assert_eq!(
-        at_port(&view(["", ""]), &web, port, &[]),
-        (vec![1, 2], true)
+        at_port(&view(["", ""]), &web, port, &[1, 2]),
+        [vec![1, 2], vec![]]
     );
-    assert_eq!(at_port(&view(["", ""]), &web, port, &[1]), (vec![2], false));
-    let one_closed = view(["starting", ""]);
-    assert_eq!(at_port(&one_closed, &web, port, &[]), (vec![2], true));
-    assert_eq!(at_port(&one_closed, &web, port, &[2]), (vec![1], false));
-    let both_closed = view(["starting", "closed=80"]);
-    assert_eq!(at_port(&both_closed, &web, port, &[]), (vec![1, 2], false));
+    assert_eq!(
+        at_port(&view(["closed=80", ""]), &web, port, &[2]),
+        [[2], [1]]
+    );
+}
+
+#[test]
+fn ipv6_alone_is_a_fault_only_beside_a_replica_with_ipv4() {
+    let why = |reports| {
+        let view = view(reports);
+        view.health_of(&service(None), &view.endpoints[0])
+            .result
+            .why
+    };
+    assert_eq!(why(["ipv6-only", ""]).unwrap(), "it listens only on IPv6");
+    assert_eq!(why(["ipv6-only", "ipv6-only"]), None);
 }
 
 #[test]
@@ -184,7 +205,7 @@ fn a_name_leaves_out_unhealthy_replicas_except_for_their_peers() {
 fn reports() -> impl Strategy<Value = String> {
     let parts = (
         select(&["", "*=draining@1", "*=draining@1:stopping"][..]),
-        select(&["", "starting", "closed=80"][..]),
+        select(&["", "starting", "closed=80", "stalled=80"][..]),
         select(&["", "web=ready@1", "web=failing@1"][..]),
     );
     parts.prop_map(|(drain, listeners, check)| [drain, listeners, check].join(";"))
@@ -194,20 +215,19 @@ proptest! {
     #[test]
     fn a_flawless_backend_excludes_all_others_and_none_passes_a_refusing_service(
         reports in [reports(), reports()],
-        refusing in select(vec![&[][..], &[1], &[2], &[1, 2]]),
         refuses_unready: bool,
     ) {
         let view = view(reports.each_ref().map(String::as_str));
         let mut web = service(Some(Check::Tcp));
         web.spec.when_unready = refuses_unready.then_some(WhenUnready::Refuse);
-        let (chosen, _) = at_port(&view, &web, BackendPort::Tcp(80), refusing);
+        let [chosen, fallbacks] = at_port(&view, &web, BackendPort::Tcp(80), &[]);
 
         let report = |number: &u8| reports[usize::from(number - 1)].as_str();
-        let is_flawless = |number: &u8| report(number) == ";;web=ready@1" && !refusing.contains(number);
+        let is_flawless = |number: &u8| report(number) == ";;web=ready@1";
         let flawless: Vec<u8> = [1, 2].into_iter().filter(is_flawless).collect();
         prop_assert!(flawless.is_empty() || chosen == flawless);
         if refuses_unready {
-            prop_assert!(chosen.iter().all(|number| report(number).ends_with("ready@1")));
+            prop_assert!(chosen.iter().chain(&fallbacks).all(|number| report(number).ends_with("ready@1")));
         } else {
             prop_assert!(!chosen.is_empty());
         }

@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 use super::{Result, connect, say};
 
 const INTERVAL: Duration = Duration::from_millis(40);
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 enum Outcome {
     /// The body of the answer.
@@ -24,7 +23,7 @@ enum Outcome {
 }
 
 /// Runs clients, each given as `LABEL=HOST:PORT`, until SIGTERM. Prints a line of JSON for each.
-pub(super) fn knock(clients: &[&str]) -> Result<()> {
+pub(super) fn knock(clients: &[&str], timeout: Duration) -> Result<()> {
     let clients = clients.iter().map(|text| text.split_once('='));
     let clients: Option<Vec<(&str, &str)>> = clients.collect();
     let clients = clients.ok_or("a client needs an address")?;
@@ -39,7 +38,7 @@ pub(super) fn knock(clients: &[&str]) -> Result<()> {
             for ((_, target), sender) in clients.iter().zip(&senders) {
                 scope.spawn(move || {
                     let start = Instant::now();
-                    sender.send((request(target), start.elapsed()))
+                    sender.send((request(target, timeout), start.elapsed()))
                 });
             }
             std::thread::sleep(INTERVAL);
@@ -53,13 +52,13 @@ pub(super) fn knock(clients: &[&str]) -> Result<()> {
 }
 
 /// Like many programs, it tries only the first address of a name.
-fn request(target: &str) -> Outcome {
+fn request(target: &str, timeout: Duration) -> Outcome {
     // Minutes and seconds, for comparison with logs.
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64() % 3600.0;
     let at = format!("at {:02}:{:06.3}", (now / 60.0).floor(), now % 60.0);
     let open = || -> Result<_> {
         let address = target.to_socket_addrs()?.next().ok_or("no address")?;
-        connect(address, None, TIMEOUT)
+        connect(address, None, timeout)
     };
     let mut stream = match open() {
         Ok(stream) => stream,

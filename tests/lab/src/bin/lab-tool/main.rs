@@ -21,6 +21,7 @@ mod knock;
 mod link;
 mod load;
 mod manager;
+mod moody;
 mod reuse;
 mod runs;
 mod scan;
@@ -75,7 +76,9 @@ const USAGE: &str = "usage:
   lab-tool web NAME PORT FILE                   HTTP, ends gracefully on SIGTERM; /ready answers 503 while FILE is there
   lab-tool surf ADDR:PORT N MILLIS              N visitors who keep their connections to `web` and N who don't, one request
                                                 every so often each, for ever; prints `asked N failed M` as it goes
-  lab-tool knock LABEL=HOST:PORT...             25 HTTP requests a second to each, never repeated; prints JSON after SIGTERM
+  lab-tool knock [--wait SECS] LABEL=HOST:PORT...
+                                                25 HTTP requests a second to each, never repeated; prints JSON after SIGTERM
+  lab-tool moody NAME FILE PORT...              HTTP; is closed, frozen, full, slow, busy or sick while FILE has that word
   lab-tool runs ADDR:PORT LENGTH MILLIS         datagrams of that length, many a call (GSO); prints `sent N came M millis T`
   lab-tool take-runs PORT                       counts those of `runs`
   lab-tool flood ADDR:PORT init|join|cookie|data|junk|all FROM[/LEN] RATE MILLIS [--aside PORT]
@@ -132,7 +135,11 @@ fn run(words: &[&str]) -> Result<()> {
             reuse::reuse(proto, client.parse()?, n.parse()?, servers)
         }
         ["endure", stop, clients @ ..] => endure::endure(stop.as_ref(), clients),
-        ["knock", clients @ ..] => knock::knock(clients),
+        ["knock", "--wait", secs, clients @ ..] => {
+            knock::knock(clients, Duration::from_secs(secs.parse()?))
+        }
+        ["knock", clients @ ..] => knock::knock(clients, Duration::from_secs(10)),
+        ["moody", name, file, ports @ ..] => moody::serve(name, file.as_ref(), ports),
         ["scan", all @ ..] => scan::scan(all),
         ["linger", to] => linger(to.parse()?),
         ["join", group] => groups::join(group.parse()?),

@@ -90,16 +90,19 @@ fn any_health() -> impl Strategy<Value = Health> {
     ];
     (
         any::<[Option<u64>; 2]>(),
-        any::<bool>(),
+        any::<[bool; 2]>(),
         listeners,
+        btree_set(any::<u16>(), 0..=Listeners::MAX_CLOSED),
         btree_map(service, state, 0..3),
     )
         .prop_map(
-            |([draining, stopping], ipv4_only, listeners, services)| Health {
+            |([draining, stopping], [ipv4_only, ipv6_only], listeners, stalled, services)| Health {
                 draining,
                 stopping,
                 ipv4_only,
+                ipv6_only,
                 listeners,
+                stalled,
                 services,
             },
         )
