@@ -80,6 +80,10 @@ pub trait OtherServers: Send + Sync + 'static {
     ) -> impl Future<Output = Option<(String, SocketAddr)>> + Send {
         std::future::ready(None)
     }
+    /// Keeps the container's C library from sorting the addresses of replicas.
+    fn preserve_order(&self) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
     /// Returns the container's Compose project. It is complete once
     /// [`Self::find_in_other_networks`] has returned.
     fn project(&self) -> Option<Arc<Project>> {

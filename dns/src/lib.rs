@@ -30,6 +30,7 @@ mod limits;
 mod names;
 mod openings;
 mod overflow;
+mod pairs;
 mod pending;
 mod pipeline;
 mod prepared;

@@ -2,6 +2,7 @@
 
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -11,8 +12,9 @@ use parking_lot::Mutex;
 use weft_model::view::View;
 
 use crate::openings::{self, Answerer, Lookup, Opener};
+use crate::pairs::Pairs;
 use crate::reply;
-use crate::zone::{Answer, Client, Kind, Zone};
+use crate::zone::{Answer, Client, Data, Kind, Zone};
 
 /// Returns the current view. It is called for every query, so it must be cheap and must not block.
 pub type ViewSource = Arc<dyn Fn() -> Arc<View> + Send + Sync>;
@@ -27,6 +29,7 @@ pub(crate) struct Names {
     opener: Opener,
     indexed: Mutex<Option<Indexed>>,
     shuffle: AtomicU64,
+    pairs: Pairs,
 }
 
 struct Indexed {
@@ -42,6 +45,24 @@ pub(crate) struct ZoneAnswer {
     pub(crate) zone: Arc<Zone>,
 }
 
+impl ZoneAnswer {
+    /// Returns the records if they are several IPv4 addresses.
+    fn replicas(&self) -> Option<&[Data]> {
+        match &self.answer {
+            Answer::Found(all) if matches!(all[..], [Data::A(_), .., Data::A(_)]) => Some(all),
+            _ => None,
+        }
+    }
+
+    /// Whether the client will choose among replicas. It is not one of them: these look for each
+    /// other.
+    pub(crate) fn offers_choice(&self) -> bool {
+        let mut own = self.client.addresses.iter();
+        self.replicas()
+            .is_some_and(|all| !own.any(|ip| all.contains(&Data::A(*ip))))
+    }
+}
+
 impl Names {
     /// Without `ipv6`, overlay addresses get no AAAA records.
     pub(crate) fn new(view: ViewSource, ipv6: bool, opener: Opener) -> Self {
@@ -50,13 +71,30 @@ impl Names {
             ipv6,
             opener,
             indexed: Mutex::new(None),
+            pairs: Pairs::default(),
             shuffle: AtomicU64::new(RandomState::new().build_hasher().finish()),
         }
     }
 
-    pub(crate) fn look_up(&self, query: &Query, identify: impl Fn(&Zone) -> Client) -> ZoneAnswer {
+    pub(crate) fn look_up(
+        &self,
+        query: &Query,
+        from: SocketAddr,
+        identify: impl Fn(&Zone) -> Client,
+    ) -> ZoneAnswer {
+        let kind = match reply::kind(query) {
+            Kind::Aaaa if self.pairs.complete(from, query.name()) => Kind::AaaaAfterA,
+            kind => kind,
+        };
+        let found = self.find(query, kind, identify);
+        if found.replicas().is_some() {
+            self.pairs.begin(from, query.name());
+        }
+        found
+    }
+
+    fn find(&self, query: &Query, kind: Kind, identify: impl Fn(&Zone) -> Client) -> ZoneAnswer {
         let labels: Vec<&[u8]> = query.name().iter().collect();
-        let kind = reply::kind(query);
         let seed = self.shuffle.fetch_add(1, Relaxed);
         let answer_of = |zone: Arc<Zone>| {
             let client = identify(&zone);

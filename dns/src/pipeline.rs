@@ -40,6 +40,11 @@ pub(crate) trait Origin: Send + Sync + Unpin + 'static {
         ready(None)
     }
 
+    /// Keeps the client's C library from sorting the addresses of replicas.
+    fn preserve_order(&self) -> impl Future<Output = ()> + Send {
+        ready(())
+    }
+
     /// Whether the client has addressed a server of its own.
     fn has_own_server(&self) -> bool {
         false
@@ -128,11 +133,15 @@ impl<O: Origin> Pipeline<O> {
         }
 
         let identify = |zone: &Zone| self.origin.client(zone, request.src().ip());
+        let found = resolver.names.look_up(question, request.src(), identify);
+        if found.offers_choice() {
+            self.origin.preserve_order().await;
+        }
         let ZoneAnswer {
             answer,
             client,
             zone,
-        } = resolver.names.look_up(question, identify);
+        } = found;
         let name = if zone.has_rules_for_names() {
             name_of(question.name())
         } else {

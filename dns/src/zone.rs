@@ -70,6 +70,8 @@ const SRV_WEIGHT_UNIT: u16 = 256;
 pub enum Kind {
     A,
     Aaaa,
+    /// The client has just got several addresses for A, and needs no second one of a container.
+    AaaaAfterA,
     Ptr,
     Soa,
     Ns,
@@ -123,6 +125,8 @@ struct Addresses {
     overlay: Vec<Ipv4Addr>,
     /// Overlay addresses whose IPv6 address has a listener.
     with_ipv6: Vec<Ipv4Addr>,
+    /// One of the servers has no IPv4.
+    needs_ipv6: bool,
     /// Addresses outside the overlay, set with `weft dns add`.
     outside: Vec<IpAddr>,
 }
@@ -426,7 +430,8 @@ impl Zone {
         if matches!(kind, Kind::A | Kind::Any) {
             data.extend(shuffled(found.ipv4().map(Data::A), seed));
         }
-        if matches!(kind, Kind::Aaaa | Kind::Any) {
+        let adds_servers = found.needs_ipv6 || !found.outside.is_empty();
+        if matches!(kind, Kind::Aaaa | Kind::Any) || (kind == Kind::AaaaAfterA && adds_servers) {
             data.extend(shuffled(self.ipv6_of(&found).map(Data::Aaaa), seed));
         }
 
@@ -495,7 +500,7 @@ impl Addresses {
         Self {
             with_ipv6: overlay.clone(),
             overlay,
-            outside: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -506,6 +511,9 @@ impl Addresses {
         Self {
             overlay: with_ipv4.map(|e| e.ip).collect(),
             with_ipv6: with_ipv6.map(|e| e.ip).collect(),
+            needs_ipv6: endpoints
+                .iter()
+                .any(|e| e.is_ipv6_only() || e.health().ipv6_only),
             outside: Vec::new(),
         }
     }

@@ -53,6 +53,10 @@ impl<S: OtherServers> Origin for Redirected<S> {
         Some(reply.unwrap_or_else(|_| reply::bare(query, ResponseCode::ServFail)))
     }
 
+    async fn preserve_order(&self) {
+        self.container.servers.preserve_order().await;
+    }
+
     fn has_own_server(&self) -> bool {
         true
     }

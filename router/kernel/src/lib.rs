@@ -60,6 +60,7 @@ pub use firewall::needs::{Forwarded, Input};
 pub use linux::carriers::esp::esp_available;
 pub use linux::carriers::esp_port::EspPort;
 pub use linux::carriers::udp_route::UdpRoute;
+pub use linux::container::address_order::preserve_address_order;
 pub use linux::container::dns_redirect::{DnsRedirect, Queries, RedirectTarget, unredirected};
 pub use linux::container::engine_resolver::{ENGINE_RESOLVER, ResolverAccess};
 pub use linux::container::engine_veth::{complete_engine_veth, disable_ipv6, has_ipv6_disabled};

@@ -210,9 +210,7 @@ impl<'a> Start<'a> {
 
         let lasting = plan.lasting();
         exposed.retain(|name, _| lasting.contains(name) || request.on_bridges.contains(name));
-        let count = |name: &str| plan.steps[&name.to_owned()].count;
-        let uneven = vips::uneven_replicas(self.model, &state, &lasting, count);
-        let notes = exposed.into_values().flatten().chain(uneven);
+        let notes = exposed.into_values().flatten();
         for note in notes.chain(missed_restarts(self.model, &state, &lasting)) {
             eprintln!("weft: note: {note}");
         }

@@ -93,44 +93,6 @@ fn wanted(client: &Client, model: &Model, names: &[&String]) -> Result<Vec<Servi
     Ok(specs)
 }
 
-/// Returns a note for each service whose replicas its dependents may use unevenly, if either starts
-/// `here`. `count` has the number of a service's containers here. In a container with IPv6, glibc
-/// sorts IPv4 addresses too, by their common prefix with its own (RFC 3484 §6, rule 9).
-pub(super) fn uneven_replicas(
-    model: &Model,
-    state: &ProjectState,
-    here: &[&String],
-    count: impl Fn(&str) -> usize,
-) -> Vec<String> {
-    let mut names = BTreeSet::new();
-    for client in model.services.keys() {
-        let needed = model.dependencies(client).map(|(name, _)| name);
-        names.extend(needed.filter(|name| here.contains(&client) || here.contains(name)));
-    }
-
-    names.retain(|name| {
-        let starts_here = here.contains(name);
-        let rows = state
-            .services
-            .iter()
-            .filter(|row| row.service == **name && !row.spare);
-        let others = rows.filter(|row| !(row.local && starts_here));
-        let others: usize = others.map(|row| row.containers.len()).sum();
-        let replicas = others + if starts_here { count(name) } else { 0 };
-        let has_no_mode = model
-            .services
-            .get(*name)
-            .is_some_and(|one| one.source["deploy"]["endpoint_mode"].is_null() && !has_vip(one));
-        has_no_mode && replicas > 1 && !model.is_job(name)
-    });
-    names.into_iter().map(|name| {
-        format!(
-            "clients with glibc use only the replicas of {name} with the nearest addresses; to use \
-             all, set its deploy.endpoint_mode to vip, or to dnsrr to keep this"
-        )
-    }).collect()
-}
-
 fn note_unavailable(names: &[&String], why: &str) {
     for name in names {
         eprintln!("weft: note: {name} gets no virtual IP, because {why}");

@@ -22,6 +22,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use futures_util::FutureExt;
@@ -54,6 +55,8 @@ use crate::system::service_manager;
 const PODMAN_DOMAIN: &str = ".dns.podman";
 /// Number of TCP connections that may wait to be accepted.
 const BACKLOG: i32 = 128;
+/// A container may get further addresses at any time, which changes what glibc finds.
+const ORDER_INTERVAL: Duration = Duration::from_secs(30);
 
 /// All containers with such a server on this host.
 pub struct NamesInside {
@@ -353,6 +356,7 @@ impl NamesInside {
             hosts: self.hosts.clone(),
             endpoints: endpoints.clone(),
             kernel: self.kernel.clone(),
+            ordered: parking_lot::Mutex::default(),
         };
         let server = container::serve(&self.shared, sockets, endpoints.clone(), original_servers)?;
 
@@ -486,6 +490,8 @@ struct OriginalServers {
     hosts: Upstreams,
     endpoints: Endpoints,
     kernel: Arc<OnceLock<Kernel>>,
+    /// When [`OtherServers::preserve_order`] last examined the container's addresses.
+    ordered: parking_lot::Mutex<Option<Instant>>,
 }
 
 impl OriginalServers {
@@ -592,6 +598,20 @@ impl OtherServers for OriginalServers {
             .find(self.number, name, || (self.view)())
             .await?;
         Some((format!("{name}.{network}"), (ENGINE_RESOLVER, 53).into()))
+    }
+
+    async fn preserve_order(&self) {
+        let is_due = |last: &Instant| last.elapsed() >= ORDER_INTERVAL;
+        if !self.ordered.lock().as_ref().is_none_or(is_due) {
+            return;
+        }
+
+        let range = (self.view)().plan.range;
+        let change = move || weft_kernel::preserve_address_order(range);
+        if let Err(error) = run_in_netns(&self.worker, &self.netns, change).await {
+            debug!(%error, "glibc in a container may prefer some replicas");
+        }
+        *self.ordered.lock() = Some(Instant::now());
     }
 
     fn project(&self) -> Option<Arc<Project>> {

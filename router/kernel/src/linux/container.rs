@@ -1,5 +1,6 @@
 //! Interfaces of containers, and their routes.
 
+pub(crate) mod address_order;
 pub(crate) mod dns_redirect;
 pub(crate) mod engine_resolver;
 pub(crate) mod engine_veth;

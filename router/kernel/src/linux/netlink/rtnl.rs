@@ -11,7 +11,7 @@ mod rule;
 mod vxlan;
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
@@ -321,6 +321,30 @@ impl Rtnl {
         )
     }
 
+    /// Adds a point-to-point address that is valid only on this host, without a route to the peer.
+    pub(crate) fn add_peer_address(
+        &self,
+        device: u32,
+        local: Ipv4Addr,
+        peer: Ipv4Addr,
+    ) -> io::Result<()> {
+        let mut message = peer_address_message(device, local, peer);
+        message.header.scope = AddressScope::Host;
+        let flags = AddressAttribute::Flags(AddressFlags::Noprefixroute);
+        message.attributes.push(flags);
+        self.ensure(RouteNetlinkMessage::NewAddress(message), ADD, libc::EEXIST)
+    }
+
+    pub(crate) fn delete_peer_address(
+        &self,
+        device: u32,
+        local: Ipv4Addr,
+        peer: Ipv4Addr,
+    ) -> io::Result<()> {
+        let message = RouteNetlinkMessage::DelAddress(peer_address_message(device, local, peer));
+        self.ensure(message, 0, libc::EADDRNOTAVAIL)
+    }
+
     // Neighbours
 
     /// Returns the permanent neighbours.
@@ -490,6 +514,15 @@ fn veth_end(end: &VethEnd<'_>, mtu: u32) -> LinkMessage {
             .attributes
             .push(LinkAttribute::NetNsFd(namespace.as_raw_fd()));
     }
+    message
+}
+
+fn peer_address_message(device: u32, local: Ipv4Addr, peer: Ipv4Addr) -> AddressMessage {
+    let mut message = address_message(device, IpAddr::V4(local).into());
+    message.attributes = vec![
+        AddressAttribute::Local(local.into()),
+        AddressAttribute::Address(peer.into()),
+    ];
     message
 }
 

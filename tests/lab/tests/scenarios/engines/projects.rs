@@ -20,6 +20,7 @@ mod remote;
 mod repairs;
 mod replicas;
 mod scopes;
+mod spreading;
 mod stories;
 mod updates;
 mod versions;
