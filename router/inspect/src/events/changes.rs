@@ -26,9 +26,9 @@ pub(super) struct Snapshot {
     /// Containers without a name yet, with the time when they were first seen.
     nameless: BTreeMap<EndpointId, Instant>,
     /// State of each service's containers: of those with a health check, and of all while one is
-    /// being drained and in one snapshot after that.
+    /// drained or stalled, and in one snapshot after that.
     backends: BTreeMap<(ServiceName, EndpointId), CheckResult>,
-    is_draining: bool,
+    has_withdrawn: bool,
     services: Vec<Arc<Service>>,
     warnings: Vec<Warning>,
     /// Number of times that each part of weft's state in the kernel was restored.
@@ -89,8 +89,10 @@ impl Snapshot {
         let nameless: BTreeMap<EndpointId, Instant> = nameless.collect();
         let containers = containers.filter(|e| !nameless.contains_key(&e.id));
 
-        let is_draining = view.endpoints.iter().any(|e| view.is_draining(e));
-        let includes_all = is_draining || before.is_some_and(|before| before.is_draining);
+        let mut endpoints = view.endpoints.iter();
+        let has_withdrawn =
+            endpoints.any(|e| view.is_draining(e) || !e.health().stalled.is_empty());
+        let includes_all = has_withdrawn || before.is_some_and(|before| before.has_withdrawn);
         let services = view.services.iter();
         let services = services.filter(|service| includes_all || service.spec.health.is_some());
         let backends = services.flat_map(|service| {
@@ -112,7 +114,7 @@ impl Snapshot {
             containers: containers.map(|e| (e.id, Container::of(view, e))).collect(),
             nameless,
             backends: backends.collect(),
-            is_draining,
+            has_withdrawn,
             services: view.services.clone(),
             warnings,
             restored,
@@ -429,7 +431,7 @@ mod tests {
             view
         };
         let failing = judged("web=failing@9:no answer");
-        let fails = "web on h1 fails the health check of service web: no answer";
+        let fails = "web on h1 is failing in service web: no answer";
         assert_eq!(names(&second, &failing), [fails]);
         let ready = "web on h1 is ready for service web";
         assert_eq!(names(&failing, &judged("web=ready@9")), [ready]);

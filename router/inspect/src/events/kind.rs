@@ -172,10 +172,7 @@ impl fmt::Display for EventKind {
                 host,
                 why,
             } => {
-                write!(
-                    f,
-                    "{backend} on {host} fails the health check of service {service}"
-                )?;
+                write!(f, "{backend} on {host} is failing in service {service}")?;
                 match why {
                     Some(why) => write!(f, ": {why}"),
                     None => Ok(()),

@@ -475,7 +475,9 @@ impl End {
         let (acceptance, program) = found.ok()?;
         let program = program.map_or_else(|| "a program".to_owned(), |found| found.to_string());
 
+        let is_stalled = proto == Proto::Tcp && self.endpoint.health().stalled.contains(&port);
         let fault = match acceptance {
+            Acceptance::Yes if is_stalled => Fault::NotAccepting { port, program },
             Acceptance::Yes => match self.dropped_inside(proto, port) {
                 Some(fault) => fault,
                 None => {

@@ -214,6 +214,11 @@ pub(crate) enum Fault {
         #[serde(skip)]
         repair: String,
     },
+    /// A replica listens, but leaves connections waiting.
+    NotAccepting {
+        port: u16,
+        program: String,
+    },
     /// A program listens, but not for traffic from outside the container.
     LoopbackOnly {
         port: u16,
@@ -364,6 +369,9 @@ impl Fault {
                 .as_ref()
                 .map(|ports| format!("{}, on {host}", command!("weft up --allow-host {}", ports))),
             Fault::PrivateName { name, .. } => Some(format!("use the name {name}.weft.internal")),
+            Fault::NotAccepting { .. } => {
+                Some("unpause the container, or else read its log and restart it".to_owned())
+            }
             Fault::NamesSilent { .. } => Some("weft restart".to_owned()),
             Fault::LoopbackOnly {
                 port,
@@ -663,6 +671,12 @@ impl fmt::Display for Fault {
                 write!(f, "weft's name server can't resolve {name}: {why}")
             }
             Fault::WayLost { what, .. } => f.write_str(what),
+            Fault::NotAccepting { port, program } => {
+                write!(
+                    f,
+                    "{program} listens on port {port}, but does not accept its connections"
+                )
+            }
             Fault::NoListener {
                 port,
                 proto,

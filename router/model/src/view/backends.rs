@@ -309,6 +309,14 @@ impl View {
         }
 
         let checked = self.checked(service, endpoint);
+        // An engine gives no reason for a paused container.
+        if (checked.is_ready() || checked.result.why.is_none())
+            && let Some(port) = stalled_port(service, endpoint)
+        {
+            return failing(&format!(
+                "it does not accept its connections at port {port}"
+            ));
+        }
         if !checked.is_ready() {
             return checked;
         }
@@ -321,11 +329,6 @@ impl View {
         let own = self.unchecked_health(service, endpoint);
         if !own.is_ready() {
             return own;
-        }
-        if let Some(port) = stalled_port(service, endpoint) {
-            return failing(&format!(
-                "it does not accept its connections at port {port}"
-            ));
         }
 
         let has_ipv4 = |e: &&Endpoint| !e.health().ipv6_only;

@@ -413,6 +413,40 @@ fn five_hundred_starts_and_stops_leave_nothing() {
 }
 
 #[test]
+fn paused_replica_gets_nothing_although_it_passes_a_tcp_check() {
+    let engines = Engines::new("docker-paused", &[]);
+    let (scene, engine) = (&engines.scene, &engines.on_h1);
+    for name in ["one", "two"] {
+        engine.serve(name, &words("--network weft --network-alias web"));
+    }
+    let create = words("service create web --port 80 --publish 8080:80 --health tcp");
+    scene.h1.weft(&create).ok();
+    let has_ready = |count| {
+        scene
+            .lab
+            .wait(&format!("{count} replicas are ready"), 30, || {
+                let row = scene.h1.weft(&words("service inspect web --json")).json();
+                let states = row["states"].as_array().unwrap().iter();
+                states.filter(|one| one["state"] == "ready").count() == count
+            });
+    };
+
+    has_ready(2);
+    engine.run(&["pause", "one"]).ok();
+    has_ready(1);
+    scene
+        .h1
+        .weft(&words("service update web --scheduler rr"))
+        .ok();
+    for _ in 0..8 {
+        let answer = scene.h1.run(&words("curl -sS -m 10 127.0.0.1:8080")).ok();
+        assert!(answer.starts_with("two "), "{answer}");
+    }
+    engine.run(&["unpause", "one"]).ok();
+    has_ready(2);
+}
+
+#[test]
 fn docker_labels_configure_services() {
     let engines = Engines::new("docker-labels", &[]);
     let (scene, on_h1) = (&engines.scene, &engines.on_h1);

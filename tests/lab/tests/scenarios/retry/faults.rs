@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use weft_lab::Host;
 
 use super::rig::{Event, NAMES, Results, Rig};
@@ -17,6 +18,12 @@ fn all_are_accepted(results: &Results) {
     for tally in results.of_weft() {
         assert_eq!(tally.refused, [""; 0], "{}", tally.label);
     }
+}
+
+fn repeat_syns_once(rig: &Rig) {
+    let once = words("sysctl -we net.ipv4.tcp_syn_retries=1 net.ipv4.tcp_syn_linear_timeouts=0");
+    rig.client.run(&once).ok();
+    rig.outside.run(&once).ok();
 }
 
 #[test]
@@ -44,9 +51,7 @@ fn gap_of_the_only_good_replica_costs_no_more_than_without_the_others() {
 fn one_repeated_syn_is_enough_when_two_of_three_replicas_refuse() {
     let rig = Rig::new("refusals");
     rig.shows(["ready"; 3]);
-    let once = words("sysctl -w net.ipv4.tcp_syn_retries=1 net.ipv4.tcp_syn_linear_timeouts=0 -e");
-    rig.client.run(&once).ok();
-    rig.outside.run(&once).ok();
+    repeat_syns_once(&rig);
     for (scheduler, good) in [("hash", "b"), ("rr", "c")] {
         rig.update(&format!("--scheduler {scheduler}"));
         let bad = NAMES.into_iter().filter(|name| *name != good);
@@ -60,6 +65,28 @@ fn one_repeated_syn_is_enough_when_two_of_three_replicas_refuse() {
     // A client that was prompted has answered with a reset, and has not waited for its timer.
     let resets = ["awk", "/^Tcp: [0-9]/ { print $15 }", "/proc/net/snmp"];
     assert_ne!(rig.outside.run(&resets).ok(), "0");
+}
+
+/// The daemon needs seconds to search so many flows for those of the replica.
+#[test]
+#[ignore = "fills the connection table that all scenarios share"]
+fn one_repeated_syn_is_enough_when_a_replica_vanishes_beside_200_000_flows() {
+    let rig = Rig::new("flows");
+    rig.shows(["ready"; 3]);
+    repeat_syns_once(&rig);
+    let [h1, _] = &rig.hosts;
+    let keep = "sysctl -w net.netfilter.nf_conntrack_udp_timeout=300";
+    h1.weft(&words(&format!("exec -- {keep}"))).ok();
+    let fill = format!(
+        "for ((n = 0; n < 200000; n++)); do echo >/dev/udp/{}/$((n % 50000 + 1000)); done",
+        rig.client.ip()
+    );
+    h1.run(&["bash", "-c", &fill]).ok();
+    let count = h1.weft(&words("exec -- conntrack -C")).ok();
+    assert!(count.parse::<u32>().unwrap() > 190_000, "{count}");
+
+    let kill = || weft_lab::signal(rig.replicas[1].pid(), Signal::SIGKILL);
+    all_are_accepted(&rig.run("random", "", vec![(500, Box::new(kill)), end(4000)]));
 }
 
 #[test]
@@ -118,6 +145,14 @@ fn frozen_replica_gets_nothing_until_it_accepts_again_but_a_busy_one_does() {
     assert!(
         text.contains("does not accept its connections at port 80"),
         "{text}"
+    );
+
+    let why = rig.hosts[0].weft(&words("why client b:80")).stdout;
+    assert!(why.contains("does not accept its connections"), "{why}");
+    let events = rig.hosts[0].weft(&["events"]).ok();
+    assert!(
+        events.contains("b on h2 is failing in service web"),
+        "{events}"
     );
 
     let results = rig.run("leastconn", "", vec![end(1000)]);

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::Signal;
 use weft_lab::{Container, Host, Lab, Release, Spawned};
 
 use super::{Tally, create};
@@ -168,9 +169,7 @@ impl Rig {
             happen();
         }
 
-        clients
-            .iter()
-            .for_each(|one| one.signal(nix::sys::signal::Signal::SIGTERM));
+        clients.iter().for_each(|one| one.signal(Signal::SIGTERM));
         let tallies = clients.into_iter().flat_map(|mut one| {
             assert_eq!(one.wait(Duration::from_secs(30)), 0);
             Tally::read(&one.stdout())
