@@ -27,21 +27,25 @@ fn repeat_syns_once(rig: &Rig) {
 }
 
 #[test]
-fn gap_of_the_only_good_replica_costs_no_more_than_without_the_others() {
+fn gap_of_the_only_good_replica_costs_no_more_than_without_the_other() {
     let rig = Rig::new("gap");
     rig.set("b", "closed");
-    rig.set("c", "closed");
-    rig.shows(["ready", "failing", "failing"]);
-    let events = vec![
-        rig.event(500, "a", "closed"),
-        rig.event(600, "a", ""),
-        end(3000),
-    ];
-    let results = rig.run("random", "", events);
+    rig.shows(["ready", "failing", "ready"]);
+    weft_lab::signal(rig.replicas[2].pid(), Signal::SIGKILL);
+    rig.lab.wait("two replicas are left", 30, || {
+        let row = rig.hosts[0]
+            .weft(&words("service inspect web --json"))
+            .json();
+        row["states"].as_array().unwrap().len() == 2
+    });
+
+    let gaps = [3500, 4250, 5000].into_iter();
+    let gaps = gaps.flat_map(|at| [rig.event(at, "a", "closed"), rig.event(at + 50, "a", "")]);
+    let results = rig.run("random", "", gaps.chain([end(7000)]).collect());
     for tally in results.of_weft() {
-        // The clients don't connect at the same moments.
+        // The clients don't connect at the same moments, so each edge of a gap can differ by one.
         assert!(
-            tally.refused.len() <= results.failures("a") + 2,
+            tally.refused.len() <= results.failures("a") + 6,
             "{tally:?}"
         );
     }
@@ -140,6 +144,13 @@ fn frozen_replica_gets_nothing_until_it_accepts_again_but_a_busy_one_does() {
     rig.shows(["ready"; 3]);
     rig.set("b", "frozen");
     rig.run("leastconn", "", vec![end(8000)]);
+    // All its clients have given up.
+    let row = rig.hosts[0]
+        .weft(&words("service inspect web --json"))
+        .json();
+    let mut states = row["states"].as_array().unwrap().iter();
+    let frozen = states.find(|one| one["name"] == "b").unwrap();
+    assert!(frozen["connections"]["open"].as_u64() > Some(0), "{frozen}");
     rig.shows(["ready", "failing", "ready"]);
     let text = rig.hosts[0].weft(&words("service inspect web")).ok();
     assert!(
