@@ -23,6 +23,7 @@ mod near;
 mod plan;
 mod render;
 mod retry;
+mod retry_plan;
 mod scheduler;
 mod shares;
 mod slow_start;
@@ -42,7 +43,8 @@ pub use render::netns::{
 };
 pub use render::service_map;
 pub use render::turns::{CatchUps, host_catch_ups, netns_catch_ups};
-pub use retry::{Next, Retrier, RetryPlan};
+pub use retry::{Next, Retrier};
+pub use retry_plan::RetryPlan;
 pub use scheduler::hash::CONNECTION_HASH;
 pub use scheduler::least_connections::{CatchUp, Gaps, Load};
 pub use scheduler::{Pick, Schedule};

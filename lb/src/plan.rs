@@ -18,7 +18,7 @@ use weft_model::{AddressPlan, NodeId, PeerNumber, Proto};
 
 use crate::balance::{Balance, Balancer};
 use crate::frontend::Frontend;
-use crate::retry::RetryPlan;
+use crate::retry_plan::RetryPlan;
 use crate::scheduler::Pick;
 use crate::scheduler::hash::CONNECTION_HASH;
 use crate::slow_start::Moment;

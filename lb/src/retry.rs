@@ -15,7 +15,6 @@ mod schedules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weft_model::Proto;
@@ -42,40 +41,10 @@ const AFTER_REFUSAL: Duration = Duration::from_secs(3);
 const AFTER_SILENCE: Duration = Duration::from_secs(10);
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The backends that the rules need for retries.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RetryPlan {
-    /// Backends of the frontends that have several. Port 0 stands for a range.
-    pub choices: BTreeSet<BackendAddr>,
-    /// Backends whose failures the rules catch: the choices of this and of recent plans.
-    pub watched: BTreeSet<Ipv4Addr>,
-}
-
-impl RetryPlan {
-    pub(crate) fn of(
-        services: &BTreeMap<Frontend, Arc<Balance>>,
-        earlier: &BTreeSet<Ipv4Addr>,
-    ) -> Self {
-        let mut choices = BTreeSet::new();
-        for (at, balance) in services {
-            if at.proto == Proto::Tcp && balance.reachable().nth(1).is_some() {
-                let port = if at.is_range() { 0 } else { balance.target };
-                choices.extend(balance.reachable().map(|ip| BackendAddr::new(ip, port)));
-            }
-        }
-
-        let watched = choices.iter().map(BackendAddr::ip).chain(earlier);
-        Self {
-            watched: watched.copied().collect(),
-            choices,
-        }
-    }
-}
-
 /// The next step for a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next<S> {
-    /// Sends the SYN to a port of a virtual IP, for one of [`RetryPlan::choices`].
+    /// Sends the SYN to a port of a virtual IP, for one of [`crate::RetryPlan::choices`].
     Repeat {
         syn: S,
         to: SocketAddr,

@@ -133,7 +133,10 @@ fn a_local_backend_with_the_weight_0_is_not_preferred_and_gets_no_retry() {
     });
     let plan = plan(&view, &local(&view));
     let (_, balance) = plan.services.first_key_value().unwrap();
-    assert_eq!(Vec::from_iter(balance.reachable()), [view.endpoints[2].ip]);
+    assert_eq!(
+        balance.reachable().collect::<Vec<_>>(),
+        [view.endpoints[2].ip]
+    );
 }
 
 #[test]

@@ -273,7 +273,7 @@ fn nat(plan: &LbPlan, table: &mut Table) {
     table.chain("lb_legs", rules);
 
     let rules = rules![
-        retry::choices(plan, table),
+        [retry::to_choice()],
         "iifname \"{VETH_PREFIX}*\" goto lb_legs",
         "iifname \"{HOST_VETH_FAR}\" goto lb_vips",
     ];

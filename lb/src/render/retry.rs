@@ -41,8 +41,9 @@ const HOLD_TIME: &str = "500ms";
 /// Adds the rules for weft's namespace.
 pub(super) fn in_netns(plan: &LbPlan, table: &mut Table) {
     if plan.retry.watched.is_empty() {
-        return;
+        return table.chain("lb_choice", Vec::new());
     }
+    choices(plan, table);
 
     // A client that has got an answer must stay with that backend. So the answer is dropped
     // before connection tracking sees it.
@@ -66,12 +67,18 @@ pub(super) fn on_host(plan: &LbPlan, table: &mut Table) {
     }
 }
 
-/// Adds the chain that translates the daemon's SYNs. Returns the rule that jumps to it.
-pub(super) fn choices(plan: &LbPlan, table: &mut Table) -> Option<String> {
-    if plan.retry.watched.is_empty() {
-        return None;
-    }
+/// Returns the rule that sends the daemon's SYNs to their chain. It is always there, so that a
+/// second replica rewrites no chain.
+pub(super) fn to_choice() -> String {
+    let from = format!("iifname {{ \"{RETRY_VETH}\", \"{HOST_VETH_FAR}\" }}");
+    format!(
+        "{from} ether saddr != {} jump lb_choice",
+        mac_text(HOST_VETH_MAC)
+    )
+}
 
+/// Adds the chain that translates the daemon's SYNs.
+fn choices(plan: &LbPlan, table: &mut Table) {
     let choices = &plan.retry.choices;
     let mac = |backend: &BackendAddr| mac_text(choice_mac(*backend));
     let single = choices.iter().filter(|backend| backend.port() != 0);
@@ -107,10 +114,6 @@ pub(super) fn choices(plan: &LbPlan, table: &mut Table) -> Option<String> {
         ]);
     }
     table.chain("lb_choice", rules);
-    Some(format!(
-        "iifname {{ \"{RETRY_VETH}\", \"{HOST_VETH_FAR}\" }} ether saddr != {} jump lb_choice",
-        mac_text(HOST_VETH_MAC)
-    ))
 }
 
 /// `is_chosen` matches the connections whose refusals are always the daemon's.

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::Arc;
 
 use weft_model::host::LocalFacts;
 use weft_model::objects::{
@@ -302,12 +303,13 @@ impl World<'_> {
             (true, "web=ready@1"),
             (schedule.fails_check(replica, time), "web=failing@1"),
         ];
-        Vec::from_iter(entries.iter().filter(|entry| entry.0).map(|entry| entry.1)).join(";")
+        let entries = entries.iter().filter(|entry| entry.0).map(|entry| entry.1);
+        entries.collect::<Vec<_>>().join(";")
     }
 
     fn replan(&mut self, time: u64) {
         let replicas = 0..self.schedule.replicas.len();
-        let reports = Vec::from_iter(replicas.map(|replica| self.report(replica, time)));
+        let reports: Vec<_> = replicas.map(|replica| self.report(replica, time)).collect();
         let mut local = self.local.clone();
         local.retries.suspected = self.retrier.suspected(self.at(time)).0;
         if reports == self.reports && local == self.local {

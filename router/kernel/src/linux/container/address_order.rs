@@ -117,7 +117,7 @@ mod tests {
     fn there_is_a_solution_for_up_to_six_networks_with_and_without_bridges() {
         for networks in 1..=MAX_INTERFACES as u8 {
             for bridges in 0..3 {
-                let own = Vec::from_iter((0..networks).map(|n| Ipv4Addr::new(10, 46, n, 2)));
+                let own: Vec<_> = (0..networks).map(|n| Ipv4Addr::new(10, 46, n, 2)).collect();
                 let mut others = vec![Ipv6Addr::LOCALHOST, key(Ipv4Addr::LOCALHOST.into())];
                 others.extend((0..bridges).map(|n| key([172, 17 + n, 0, 2].into())));
                 let ipv6 = (0..2 * u16::from(networks)).map(|n| Ipv6Addr::from([0xfd00 + n; 8]));

@@ -393,6 +393,7 @@ impl<'a> Words<'a> {
             "ct original zone set",
             "ct direction",
             "tcp flags",
+            "tcp sequence",
             "update @",
         ];
         begins.iter().any(|begin| rest.starts_with(begin))

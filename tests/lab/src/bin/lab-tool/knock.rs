@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::{Result, connect, say};
 
 const INTERVAL: Duration = Duration::from_millis(40);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 enum Outcome {
     /// The body of the answer.
@@ -23,7 +24,11 @@ enum Outcome {
 }
 
 /// Runs clients, each given as `LABEL=HOST:PORT`, until SIGTERM. Prints a line of JSON for each.
-pub(super) fn knock(clients: &[&str], timeout: Duration) -> Result<()> {
+pub(super) fn knock(words: &[&str]) -> Result<()> {
+    let (timeout, clients) = match words {
+        ["--wait", secs, clients @ ..] => (Duration::from_secs(secs.parse()?), clients),
+        clients => (TIMEOUT, clients),
+    };
     let clients = clients.iter().map(|text| text.split_once('='));
     let clients: Option<Vec<(&str, &str)>> = clients.collect();
     let clients = clients.ok_or("a client needs an address")?;

@@ -135,10 +135,7 @@ fn run(words: &[&str]) -> Result<()> {
             reuse::reuse(proto, client.parse()?, n.parse()?, servers)
         }
         ["endure", stop, clients @ ..] => endure::endure(stop.as_ref(), clients),
-        ["knock", "--wait", secs, clients @ ..] => {
-            knock::knock(clients, Duration::from_secs(secs.parse()?))
-        }
-        ["knock", clients @ ..] => knock::knock(clients, Duration::from_secs(10)),
+        ["knock", rest @ ..] => knock::knock(rest),
         ["moody", name, file, ports @ ..] => moody::serve(name, file.as_ref(), ports),
         ["scan", all @ ..] => scan::scan(all),
         ["linger", to] => linger(to.parse()?),
