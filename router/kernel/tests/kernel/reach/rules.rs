@@ -313,6 +313,7 @@ fn value(words: &mut Words<'_>, packet: &Packet) -> Option<Value> {
         ("ip", "ttl") | ("ip6", "hoplimit") => text("64"),
         ("ether", "saddr") => text(&packet.source_mac),
         ("meta", "l4proto") => text(packet.proto),
+        ("meta", "priority") => text("0x0"),
         ("meta", "nfproto") => text(if packet.to.is_ipv4() { "ipv4" } else { "ipv6" }),
         ("icmp", "type") => (packet.proto == "1").then(|| Value::Text("echo-request".to_owned())),
         ("icmpv6", "type") => {
