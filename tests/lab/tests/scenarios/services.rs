@@ -490,7 +490,9 @@ fn the_host_holds_weft_s_tables_alone_and_a_flushed_one_is_put_back() {
     let tables = host.run(&["nft", "list", "tables"]).ok();
     // The second table keeps open connections during a flush, and only weft can flush it.
     let ours = ["weft", "weft_nat_", "weft_unfiltered_"];
-    let names = tables.lines().filter_map(|line| line.rsplit(' ').next());
+    let names = tables
+        .lines()
+        .filter_map(|line| line.split_whitespace().nth(2));
     let mut others = names.filter(|name| !ours.contains(&name.trim_end_matches(char::is_numeric)));
     assert_eq!(others.next(), None, "{tables}");
     // A flushed ruleset is restored, and traffic between containers is not affected.

@@ -119,9 +119,11 @@ impl Watch {
     fn lost_next_hops(mut self) -> Vec<String> {
         self.0.terminate(Duration::from_secs(5));
         let text = self.0.stdout();
+        // The kernel updates the state of a new link up to a second after its carrier.
+        let is_down = |l: &str| l.contains("NO-CARRIER") && !l.contains("LOWER_UP");
         let lines = text
             .lines()
-            .filter(|l| l.starts_with("Deleted id") || l.contains("NO-CARRIER"));
+            .filter(|l| l.starts_with("Deleted id") || is_down(l));
         lines.map(str::to_owned).collect()
     }
 }
