@@ -36,8 +36,8 @@ fn count(plan: &LbPlan, to: &str, from: &str, table: &mut Table) {
     let sets = COUNTED_CONNECTIONS.into_iter().zip(COUNTED_REFUSALS);
     for (Family { ip, addr, .. }, (sent, resets)) in families(plan).zip(sets) {
         let types = format!("{addr} . inet_proto . inet_service");
-        table.dynamic_set(sent, SetKind::Dynamic(MAX_COUNTED), &types);
-        table.dynamic_set(resets, SetKind::Dynamic(MAX_COUNTED), &types);
+        table.dynamic_set(sent, SetKind::Counting(MAX_COUNTED), &types);
+        table.dynamic_set(resets, SetKind::Counting(MAX_COUNTED), &types);
         connections.push(format!(
             "{to}ct status dnat update @{sent} {{ {ip} daddr . meta l4proto . th dport counter }}"
         ));

@@ -62,6 +62,7 @@ pub(crate) fn is_dynamic(set: &Set) -> bool {
     matches!(
         set.kind,
         SetKind::Dynamic(_)
+            | SetKind::Counting(_)
             | SetKind::Expiring(..)
             | SetKind::ExpiringTypeof(..)
             | SetKind::Remembered(_)

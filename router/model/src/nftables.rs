@@ -116,6 +116,9 @@ pub enum SetKind {
     Interval,
     /// Rules add up to this many elements.
     Dynamic(u32),
+    /// Like `Dynamic`, with a packet counter for each element. Unless the set declares it, nft 0.9.8
+    /// crashes when it loads a saved rule set with such elements.
+    Counting(u32),
     /// Like `Dynamic`, but elements expire: after the time that the rule gives, or else after this
     /// time.
     Expiring(u32, Option<&'static str>),
@@ -198,6 +201,9 @@ impl Set {
             SetKind::Counted => format!("type {types}; counter;"),
             SetKind::Interval => format!("type {types}; flags interval;"),
             SetKind::Dynamic(size) => format!("type {types}; size {size}; flags dynamic;"),
+            SetKind::Counting(size) => {
+                format!("type {types}; size {size}; flags dynamic; counter;")
+            }
             SetKind::Remembered(size) => {
                 format!("type {types}; flags dynamic,timeout; size {size};")
             }

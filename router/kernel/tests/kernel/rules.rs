@@ -37,6 +37,32 @@ fn listed() -> String {
 }
 
 #[test]
+fn saved_table_with_counted_connections_loads() {
+    on_a_host(|lab| {
+        let mut table = Table::default();
+        let types = "ipv4_addr . inet_proto . inet_service";
+        table.dynamic_set("test_sent", SetKind::Counting(16), types);
+        let rules = rules!["update @test_sent {{ ip daddr . meta l4proto . th dport counter }}"];
+        table.base_chain(
+            "test_out",
+            "filter hook output priority filter",
+            Policy::Accept,
+            rules,
+        );
+        Rules::default()
+            .reconcile(Where::Host(&lab.host), &[&table])
+            .unwrap();
+
+        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        socket.send_to(b"x", socket.local_addr().unwrap()).unwrap();
+        sh(
+            "saved=$(nft list table inet weft); nft delete table inet weft; echo \"$saved\" | nft -f -",
+        );
+        assert!(listed().contains("counter packets 1 "), "{}", listed());
+    });
+}
+
+#[test]
 fn removed_and_changed_rules_are_restored() {
     on_a_host(|lab| {
         let place = Where::Host(&lab.host);
