@@ -145,7 +145,7 @@ pub fn next_plan(view: &View, local: &LocalFacts, last: Option<PreviousPlan>) ->
             .values()
             .filter_map(|one| one.slow_start.as_ref()?.next_step)
             .min(),
-        retry: RetryPlan::of(&services, &local.retries.watched),
+        retry: RetryPlan::of(&services, &local.retries.recent),
         services,
         published,
         exceptions: exceptions(&table),

@@ -30,7 +30,7 @@ use crate::suspects::Suspects;
 
 /// Most connections that are remembered. Further ones keep their backend's answer.
 const MAX_HANDSHAKES: usize = 16_384;
-/// Most backends that refuse one connection in a row.
+/// Most refusals of one connection in a row.
 const MAX_REFUSALS: usize = 16;
 /// A backend that is known to be unwell ranks like one that has not answered so many times. A single
 /// lost packet must not lead to it.
@@ -63,8 +63,8 @@ struct Attempts<S> {
     refused: BTreeSet<Ipv4Addr>,
     /// How often each backend has not answered.
     silences: BTreeMap<Ipv4Addr, u32>,
-    /// The backend of the daemon's last SYN. New rules may have sent that SYN elsewhere.
-    sent_to: Option<Ipv4Addr>,
+    /// Number of these refusals. Changing rules can send a SYN to the same backend again.
+    refusals: usize,
     until: Instant,
 }
 
@@ -125,7 +125,7 @@ impl<S: Clone> Retrier<S> {
             syn: None,
             refused: BTreeSet::new(),
             silences: BTreeMap::new(),
-            sent_to: None,
+            refusals: 0,
             until: now,
         });
         attempts.add(failure, syn, now);
@@ -137,7 +137,6 @@ impl<S: Clone> Retrier<S> {
             return Next::Prompt;
         };
 
-        attempts.sent_to = Some(ip);
         let vip = Family::of(failure.to.ip()).address(&plan.plan, vip);
         Next::Repeat {
             syn,
@@ -162,17 +161,16 @@ impl<S: Clone> Retrier<S> {
 impl<S> Attempts<S> {
     fn add(&mut self, failure: Failure, syn: Option<S>, now: Instant) {
         self.syn = syn.or(self.syn.take());
-        let failed = self.sent_to.take().into_iter().chain([failure.backend]);
         match failure.outcome {
             Outcome::Refused => {
-                self.refused.extend(failed);
+                self.refused.insert(failure.backend);
+                self.refusals += 1;
                 self.until = self.until.max(now + AFTER_REFUSAL);
             }
             Outcome::Unanswered => {
                 self.refused.clear();
-                for backend in failed.collect::<BTreeSet<_>>() {
-                    *self.silences.entry(backend).or_default() += 1;
-                }
+                self.refusals = 0;
+                *self.silences.entry(failure.backend).or_default() += 1;
                 self.until = now + AFTER_SILENCE;
             }
         }
@@ -180,7 +178,7 @@ impl<S> Attempts<S> {
 
     /// A refusal costs milliseconds and silence a second, so silent backends come last.
     fn choose(&self, balance: &Balance, client: SocketAddr) -> Option<Ipv4Addr> {
-        if self.refused.len() >= MAX_REFUSALS {
+        if self.refusals >= MAX_REFUSALS {
             return None;
         }
 

@@ -140,6 +140,19 @@ fn a_local_backend_with_the_weight_0_is_not_preferred_and_gets_no_retry() {
 }
 
 #[test]
+fn the_remaining_backend_can_still_be_chosen_when_its_replica_has_just_left() {
+    let mut view = view();
+    let mut local = local(&view);
+    let before = plan(&view, &local).retry;
+    view.endpoints.remove(2);
+    local.retries.recent.clone_from(&before.current);
+
+    let after = plan(&view, &local).retry;
+    assert_eq!((after.current.len(), before.choices.len()), (0, 2));
+    assert_eq!(after.choices, before.choices);
+}
+
+#[test]
 fn every_node_computes_the_same_tables() {
     let one = view();
     let mut other = view();

@@ -169,9 +169,9 @@ pub type BackendAddr = std::net::SocketAddrV4;
 pub struct Retries {
     /// Backends at which several clients of this host have just failed.
     pub suspected: BTreeSet<BackendAddr>,
-    /// Backends whose failures the last rules have caught. A refusal can still be on its way when
-    /// its backend has left the rules.
-    pub watched: BTreeSet<Ipv4Addr>,
+    /// Backends that have had an alternative in the last rules. The kernel's tables change one after
+    /// the other, and a refusal can still be on its way when its backend has left them.
+    pub recent: BTreeSet<BackendAddr>,
 }
 
 /// Facts about one host.

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
-use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -37,7 +36,7 @@ pub(super) struct RetryThread {
     _stop: UnixStream,
     shared: Arc<Mutex<Shared>>,
     /// The last time that each backend had an alternative.
-    watched: BTreeMap<Ipv4Addr, Instant>,
+    recent: BTreeMap<BackendAddr, Instant>,
 }
 
 impl RetryThread {
@@ -65,19 +64,19 @@ impl RetryThread {
         Ok(Self {
             _stop: stop,
             shared,
-            watched: BTreeMap::new(),
+            recent: BTreeMap::new(),
         })
     }
 
     /// Returns the inputs for the next plan.
     pub(super) fn facts(&mut self, now: Instant) -> Retries {
         let shared = self.shared.lock();
-        let choices = shared.plan.iter().flat_map(|plan| &plan.retry.choices);
-        self.watched.extend(choices.map(|one| (*one.ip(), now)));
-        self.watched.retain(|_, time| now - *time < WATCH_TIME);
+        let current = shared.plan.iter().flat_map(|plan| &plan.retry.current);
+        self.recent.extend(current.map(|backend| (*backend, now)));
+        self.recent.retain(|_, time| now - *time < WATCH_TIME);
         Retries {
             suspected: shared.suspected.clone(),
-            watched: self.watched.keys().copied().collect(),
+            recent: self.recent.keys().copied().collect(),
         }
     }
 
