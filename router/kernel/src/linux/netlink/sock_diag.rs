@@ -59,7 +59,8 @@ pub struct TcpFlow {
     pub sent: u64,
     /// Bytes received.
     pub received: u64,
-    /// Smoothed round-trip time.
+    /// Shortest recent round trip; zero without any. The kernel's average would include the time for
+    /// which the other end delays its acknowledgements.
     pub rtt: Duration,
     /// Number of retransmitted segments.
     pub retransmits: u32,
@@ -412,13 +413,14 @@ fn socket_address(id: &[u8], family: u8, ip_at: usize, port_at: usize) -> Option
 /// Parses `struct tcp_info`, which is shorter on older kernels.
 fn flow(body: &[u8], socket: &Socket) -> Option<TcpFlow> {
     let info = attribute(body.get(MESSAGE..)?, INET_DIAG_INFO)?;
+    let min_rtt = Some(u32::from_ne_bytes(bytes_at(info, 148)?)).filter(|rtt| *rtt != u32::MAX);
     Some(TcpFlow {
         here: socket.here,
         there: socket.there,
         via: Via::Host,
         is_answering: false,
         progress: TcpProgress::of(socket.state, *info.get(2)?)?,
-        rtt: Duration::from_micros(u32::from_ne_bytes(bytes_at(info, 68)?).into()),
+        rtt: Duration::from_micros(min_rtt.map_or(0, u64::from)),
         retransmits: u32::from_ne_bytes(bytes_at(info, 100)?),
         sent: u64::from_ne_bytes(bytes_at(info, 120)?),
         received: u64::from_ne_bytes(bytes_at(info, 128)?),
