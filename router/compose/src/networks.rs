@@ -251,8 +251,9 @@ impl<'a> Planner<'a> {
         for (option, value) in &self.network.driver_opts {
             if is_restriction(option, value) {
                 self.findings.problems.insert(format!(
-                    "weft can't apply the restriction {option}={value} of network {name}; instead \
-                     use internal, weft policy, or an address in ports"
+                    "weft can't apply the option {option}={value}, which restricts network {name}. Remove \
+                     the option. To restrict the network on weft, set `internal: true`, add rules with \
+                     `weft policy`, or publish ports at one address, as in 127.0.0.1:80:80"
                 ));
                 self.findings
                     .remove(&["networks", self.key, "driver_opts", option]);

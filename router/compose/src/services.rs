@@ -311,8 +311,8 @@ fn check_host_access(name: &str, service: &Service, findings: &mut Findings) {
         ports.join(",")
     };
     findings.notes.insert(format!(
-        "at {first}, service {name} reaches published ports, but this host's own programs only \
-         after: {}",
+        "service {name} reaches only published ports through the name {first}. To let it also \
+         reach programs that run directly on this host, run: {}",
         command!("weft up --allow-host {}", ports)
     ));
 }

@@ -182,9 +182,9 @@ impl Site<'_> {
                     _ => continue,
                 };
                 found.push(Risk::EmptyData.because(format!(
-                    "{service} has its data in {place} on {}, but would get {}. Write the \
-                     present path into \
-                     the file, or state the project's present directory: x-weft: {{ directory: PATH }}",
+                    "{service} has its data in {place} on {}, but this deployment would mount {} instead. \
+                     Write the path of the existing data into the service's volumes, or set the directory \
+                     from which the project runs on that host: x-weft: {{ directory: PATH }}",
                     self.name,
                     new.display()
                 )));
@@ -215,9 +215,9 @@ impl Site<'_> {
             };
             differs.then(|| {
                 Risk::OldImage.because(format!(
-                    "{service} on {} would get an earlier image of {}, which may not be able to \
-                     read \
-                     its present data. To keep its image, name the other services",
+                    "{service} on {} would get an earlier image of {}, which may not be able to read the \
+                     current data. To keep the current image, list only the services that should go back: \
+                     weft deploy --back SERVICE...",
                     self.name, pin.source
                 ))
             })

@@ -79,8 +79,9 @@ pub(super) fn release(
     }
     if is_held && services.iter().any(|row| row.local) && services.iter().any(|row| !row.local) {
         eprintln!(
-            "weft: warning: the project's containers here and on other hosts lose each other, and \
-             `up` there starts this host's services again, without their data"
+            "weft: warning: the project's containers on this host and those on other hosts will \
+             no longer reach each other. `weft compose up` on another host can then start this \
+             host's services on that host, without their data"
         );
     }
     let left: Left = request_move(client, &routes::COMPOSE_RELEASE, &request)?;

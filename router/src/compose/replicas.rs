@@ -164,8 +164,9 @@ impl<'a> Replicas<'a> {
             if starting.is_empty() || begin.elapsed() >= self.timeout {
                 if let Some((service, host)) = last_good {
                     bail!(
-                        "{service} does not serve on {host}, so this host keeps the last good \
-                         replica; update {host} first, or accept an outage by running here: {}",
+                        "{service} was not updated on this host, because this host has its last working \
+                      replica, and {service} does not serve on {host}. Update {host} first. To accept an \
+                      outage instead, run this command here, and then repeat the update: {}",
                         command!("weft compose stop").operand(&service)
                     );
                 }

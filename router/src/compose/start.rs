@@ -407,7 +407,7 @@ impl<'a> Start<'a> {
             match rows_of(state, name).next() {
                 Some(_) => eprintln!("weft: using {}", whereabouts(state, name)),
                 None => eprintln!(
-                    "weft: {name} belongs to {}, where it does not run",
+                    "weft: {name} is meant to run on {}, but has no container there",
                     plan.steps[name].other_hosts()
                 ),
             }
@@ -420,7 +420,10 @@ impl<'a> Start<'a> {
             return orphans::remove(self.arguments, self.compose, self.model, state);
         }
         if self.kind == StartKind::Watch {
-            bail!("watch would start them here too; instead use: weft compose up --watch");
+            bail!(
+                "`weft compose watch` would also start the services of other hosts on this host. Use \
+                   this command instead: weft compose up --watch"
+            );
         }
 
         let waits = self.kind != StartKind::Create

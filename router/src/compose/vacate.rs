@@ -39,7 +39,9 @@ pub(super) fn run(
             false => "its data is here",
         };
         eprintln!(
-            "weft: note: {service} still belongs to this host, because {why}; to end that: weft compose release"
+            "weft: note: {service} stays on this host in the project's layout, because {why}. To \
+             take this host out for all services of the project, which restarts its remaining \
+             containers on Docker's bridges, run: weft compose release"
         );
     }
     Ok(Some(ExitCode::SUCCESS))

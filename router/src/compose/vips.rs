@@ -44,12 +44,13 @@ pub(super) fn reconcile(client: &Client, model: &Model, here: &[&String]) -> Res
         if !missing.is_empty() {
             note_unavailable(
                 &names,
-                "this host may not create services; run up on one that may",
+                "this host joined with --worker or --no-publish, and so lacks the right to create \
+                 virtual IPs. Run `weft compose up -d` on a host of the project that has this right",
             );
         }
         for vip in obsolete.filter_map(ServiceSpec::project_vip) {
             eprintln!(
-                "weft: note: {} keeps its virtual IP, because this host may not remove services",
+                "weft: note: {} keeps its virtual IP, because this host lacks the right to remove it",
                 vip.name
             );
         }

@@ -19,8 +19,8 @@ use crate::remote::{DEFERRED_STATUS, MAY_DEFER_VARIABLE, NEXT_STAGE_STATUS, ROLL
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval for repeating what the command waits for.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
-const OLD_RUN_HINT: &str =
-    "; give both hosts the same files and image, and run there: weft compose up -d";
+const OLD_RUN_HINT: &str = ". The job last ran with an earlier version. Give the job's host the same files and \
+     image as this host, and run on the job's host: weft compose up -d";
 
 /// Describes where a service is and in which state, such as `db on h1 (starting)`.
 pub(super) fn whereabouts(state: &ProjectState, service: &str) -> String {

@@ -264,8 +264,8 @@ impl<'a> Draft<'a> {
                 .collect();
             for name in jobs.iter().filter(|name| !model.is_job(name)) {
                 progress.note(&format!(
-                    "{name} counts as a job, because it has ended; to run its earlier \
-                     version, name it"
+                    "{name} is not restored, because it has ended and so counts as a job. To run its \
+                     earlier version, add its name to the command"
                 ));
             }
             services = &services - &jobs;

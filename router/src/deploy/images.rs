@@ -229,8 +229,9 @@ pub(super) fn resolve(
 
         if let Some(platform) = platforms.iter().find(|one| pin.content_for(one).is_none()) {
             bail!(
-                "{name} keeps its image {source}, which the hosts lack for {platform}; to take \
-                 the latest for all of them: {}",
+                "can't deploy {name}, because its deployed image {source} has no variant for \
+                 {platform} on the hosts. To give all hosts the registry's latest image of that tag, \
+                 which may upgrade {name}, run: {}",
                 command!("weft deploy --pull always").operand(&name)
             );
         }
@@ -250,8 +251,9 @@ fn note_other_image(service: &str, pin: &Pin, progress: &Progress) {
     };
     if pin.contents.iter().any(differs) {
         progress.note(&format!(
-            "{service} keeps the {} that is deployed, although this machine has another one. To \
-             deploy that, set pull_policy: never; to pull the latest: {}",
+            "{service} keeps the deployed image {}, although this machine has a different image \
+             under that tag. To deploy this machine's image, set pull_policy: never. To deploy \
+             the registry's latest image, run: {}",
             pin.source,
             command!("weft deploy --pull always").operand(service)
         ));

@@ -13,7 +13,7 @@ const REPEATED: [&str; 2] = ["note: ", "warning: "];
 /// Parts of its lines about the other hosts, which the result shows anyway.
 const OF_OTHER_HOSTS: [&str; 4] = [
     "using ",
-    ", where it does not run",
+    ", but has no container there",
     "the other hosts go first",
     "no service of the project belongs",
 ];

@@ -300,10 +300,7 @@ fn directory_of_a_sidecar_is_data_that_outlasts_down_v() {
     two.run("weft compose up -d web; docker compose up -d").ok();
     uses_only(&engines, two, "db-h1");
 
-    says(
-        one.run("weft compose down -v"),
-        "app still belongs to this host",
-    );
+    says(one.run("weft compose down -v"), "app stays on this host");
     uses_only(&engines, two, "");
     let guest = two.run("docker run --rm --network shop_default --entrypoint sh server -c 'nslookup x; probe-musl tcp:80:db'");
     assert!(!guest.ok().contains("db-h2"));
