@@ -25,6 +25,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value | humanizePercentage }} packet loss from {{ $labels.instance }} to {{ $labels.peer }} (weft path {{ $labels.peer }})"
+      - alert: WeftServiceDown
+        expr: max by (service, state) (weft_service_state{state=~"down|crash-loop|stopped"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.service }} does not work: {{ $labels.state }} (weft service inspect {{ $labels.service }})"
+      - alert: WeftServiceDegraded
+        expr: max by (service, state) (weft_service_state{state=~"degraded|outdated|unknown"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.service }} is {{ $labels.state }} (weft service inspect {{ $labels.service }})"
       - alert: WeftServiceNotReady
         expr: max by (service) (weft_service_backends{state="ready"}) == 0
         for: 1m

@@ -14,6 +14,7 @@ mod external;
 mod flows;
 pub(crate) mod help;
 mod hidden_token;
+mod inspect;
 mod install;
 mod label_file;
 mod lifecycle;

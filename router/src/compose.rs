@@ -13,7 +13,7 @@
 //! | `rollback.rs` | restores the previous version after a failed update |
 //! | `restart_policy.rs` | the policy that `weft deploy` adds |
 //! | `vips.rs` | virtual IPs for `endpoint_mode: vip` |
-//! | `start.rs`, `orphans.rs`, `resume.rs`, `stop.rs`, `vacate.rs`, `release.rs`, `list.rs` | the commands |
+//! | `start.rs`, `orphans.rs`, `resume.rs`, `stop.rs`, `vacate.rs`, `release.rs`, `list.rs`, `ps.rs` | the commands |
 
 mod directory;
 mod docker;
@@ -23,6 +23,7 @@ mod layout;
 mod list;
 mod orphans;
 mod program;
+mod ps;
 mod release;
 mod replicas;
 mod restart_policy;

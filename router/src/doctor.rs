@@ -57,7 +57,8 @@ pub(crate) fn examine(config: Option<&Path>, requested: Options) -> Diagnosis {
         (Some(Ok(answers)), _) => {
             findings.extend(running::findings(&answers.status, &answers.peers));
             // A binding that leaves out another application does what it is meant for.
-            notes.extend(findings.extract_if(.., |found| found.code == "name-bound"));
+            let is_intended = |code: &str| ["name-bound", "stopped-on-purpose"].contains(&code);
+            notes.extend(findings.extract_if(.., |found| is_intended(&found.code)));
             // A new measurement replaces the daemon's warning.
             findings.retain(|found| {
                 let node = found.fields.get("node").map(String::as_str);

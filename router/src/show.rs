@@ -1,12 +1,14 @@
 //! Output of commands: aligned tables, units, and JSON with `--json`.
 
 pub(crate) mod colour;
+mod health;
 pub(crate) mod output;
 mod ports;
 mod services;
 mod table;
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::io::IsTerminal;
 
 use clap::Args;
@@ -14,7 +16,7 @@ use serde::Serialize;
 use weft_daemon::background::{Origin, Summary};
 use weft_host::rows::{describe_path, path_text};
 use weft_model::carrier::Why;
-use weft_model::control::{PeerRow, Starting, Status};
+use weft_model::control::{PeerRow, Severity, Starting, Status, Warning};
 use weft_model::objects::{
     Attached, Drained, ENGINE_HEALTH_LABEL, EndpointKind, EndpointRow, HEALTH_LABEL, Labels,
     Liveness, NameRow, NetworkRow, NetworkView, NodeRow, PUBLISH_LABEL, PortReservation, Presence,
@@ -24,6 +26,7 @@ use weft_model::underlay::{Offload, OffloadState};
 use weft_model::{Label, command};
 
 pub(crate) use colour::has_colours;
+pub(crate) use health::service_health;
 pub(crate) use output::line;
 pub(crate) use ports::{exceptions, ports};
 pub(crate) use services::{drained, service, services};
@@ -62,7 +65,7 @@ fn up_text(summary: &Summary) -> String {
         ("port", own_ports(summary.port, summary.tcp_port)),
     ]);
     text += &starting(summary.starting.as_ref());
-    text += &warnings(&summary.warnings);
+    text.extend(summary.warnings.iter().map(|text| warning_line(text)));
 
     text += match summary.origin {
         Origin::Founded => {
@@ -151,7 +154,20 @@ pub(crate) fn status(status: &Status) -> String {
         let label = if index == 0 { "on this host" } else { "" };
         text += &format!("{label:<14}{change}\n");
     }
-    text + &warnings(&status.warnings)
+    let warnings = status.warning_details.iter();
+    text.extend(warnings.map(|warning| match warning.severity {
+        Some(Severity::Note) => format!("{}: {}\n", severity(warning), warning.text),
+        _ => warning_line(&warning.text),
+    }));
+    text
+}
+
+pub(crate) fn severity(warning: &Warning) -> impl Display {
+    colour::state(match warning.severity {
+        Some(Severity::Error) => "error",
+        Some(Severity::Warning) | None => "warning",
+        Some(Severity::Note) => "note",
+    })
 }
 
 /// Answers that the daemon still waits for after its start.
@@ -619,9 +635,8 @@ fn pairs<'a>(pairs: impl Iterator<Item = (&'a String, &'a String)>) -> String {
     list(&texts)
 }
 
-fn warnings(lines: &[String]) -> String {
-    let label = colour::state("warning");
-    lines.iter().map(|w| format!("{label}: {w}\n")).collect()
+fn warning_line(text: &str) -> String {
+    format!("{}: {text}\n", colour::state("warning"))
 }
 
 fn facts(facts: &[(&str, String)]) -> String {

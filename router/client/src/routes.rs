@@ -25,6 +25,7 @@ use weft_model::diagnostics::placement::{Placement, PlacementRequest};
 use weft_model::diagnostics::{Why, WhyRequest};
 use weft_model::events::{Events, EventsRequest};
 use weft_model::flows::FlowRow;
+use weft_model::health::ServiceHealth;
 use weft_model::multicast::MulticastView;
 use weft_model::objects::Span;
 use weft_model::objects::{
@@ -57,6 +58,7 @@ routes! {
     // This host
     STATUS: Get<Status> = "/v1/status";
     CLUSTER_STATUS: Get<Vec<HostStatus>> = "/v1/status/cluster";
+    HEALTH: Get<Vec<ServiceHealth>> = "/v1/health";
     READY: Get<Readiness> = "/v1/ready";
     CONFIG: Get<Vec<Setting>> = "/v1/config";
     GIVEN_OPTIONS: Get<Options> = "/v1/asked";

@@ -14,6 +14,7 @@
 //! | `stages.rs`, `steps.rs`, `watch.rs` | the order of an update, and whether a new container works |
 //! | `versions.rs` | which hosts and jobs have an earlier version |
 //! | `rollback.rs` | which versions to restore after a failed update |
+//! | `health.rs`, `remedies.rs` | whether each service works, and what to do if not |
 //! | `state.rs`, `rows.rs`, `warning.rs` | a project's services on all hosts |
 
 #![cfg_attr(
@@ -29,6 +30,7 @@ pub mod constraints;
 pub mod definitions;
 pub mod dependencies;
 pub mod findings;
+pub mod health;
 mod keys;
 pub mod leaving;
 pub mod model;
@@ -37,6 +39,7 @@ pub mod networks;
 pub mod override_file;
 pub mod plan;
 pub mod preview;
+pub mod remedies;
 mod renumber;
 pub mod replicas;
 pub mod rollback;

@@ -23,9 +23,10 @@ use crate::arguments::StartKind;
 use crate::constraints::{allowed_hosts, is_global, names_host, replicas};
 use crate::definitions::definitions;
 use crate::model::Model;
+use crate::remedies::{removing, starting};
 use crate::rows::{all_rows, local_row};
 use crate::storage::storage_ids;
-use crate::warning::{joined, removing, starting};
+use crate::warning::joined;
 use hosts::Hosts;
 pub use refusals::{Refusal, Risk};
 
@@ -121,8 +122,9 @@ pub enum Impossible {
         hosts: String,
     },
     #[error(
-        "{0} has no host, because the one with its data was removed or has left it, so nothing was \
-         started; run on the host whose data it is to have: {up}",
+        "nothing was started, because {0} has no host. The host with its data was removed \
+         from the cluster, or was taken out of the layout. Choose the host whose copy of the \
+         data {0} should use, and run on that host: {up}",
         up = starting(.0)
     )]
     WithoutHost(String),

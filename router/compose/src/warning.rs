@@ -1,19 +1,22 @@
 //! Warnings about the data of Compose projects. Names come from other hosts, and can be any text.
 
+mod of_health;
 mod of_view;
 
 use std::fmt::{self, Display};
 
 use serde::Serialize;
+use weft_model::NodeName;
 use weft_model::compose::ProjectState;
 use weft_model::control::SubjectKind;
-use weft_model::shell::{ShellCommand, shown};
+use weft_model::shell::shown;
 use weft_model::text::plain;
 use weft_model::warning::{Class, Classified};
-use weft_model::{NodeName, command};
 
+use crate::remedies::{removing, starting};
 use crate::versions::outdated;
 use crate::volumes::SplitVolume;
+pub use of_health::HealthWarning;
 pub use of_view::of_view;
 
 /// The code of a warning is the variant's name in kebab case and never changes.
@@ -59,23 +62,14 @@ pub fn joined<'a>(nodes: impl IntoIterator<Item = &'a NodeName>) -> String {
     names.join(" and ")
 }
 
-/// Returns the command that starts a service on this host.
-pub fn starting(service: &str) -> ShellCommand {
-    command!("weft compose up -d").operand(service)
-}
-
-/// Returns the command that removes this host's containers of a service.
-pub fn removing(service: &str) -> ShellCommand {
-    command!("weft compose rm --stop").operand(service)
-}
-
 /// Describes what becomes of copies that are stopped beside a running one.
 pub fn paused_text(service: &str, hosts: &str) -> String {
     let remove = removing(service);
     let service = shown(service);
     format!(
-        "{service} on {hosts} gets clients again whenever it starts, without the data that they \
-         write to the other copy. To retire it, run on {hosts}: {remove}"
+        "{service} is stopped on {hosts}, while clients write to its copy on another host. If \
+         the stopped copy starts again, clients will use it too, although it lacks their \
+         newer data. To take it out of the layout, run on {hosts}: {remove}"
     )
 }
 
@@ -130,15 +124,17 @@ impl Display for ProjectWarning {
                 if *divided {
                     write!(
                         f,
-                        "separate data on {homes}, and each copy keeps its clients; choose one. \
-                         Stop the other copy, and then run on the host of the right one: {up}"
+                        "separate data on {homes}, and different clients write to each copy. Choose the copy \
+                      to keep, and stop the service on the other hosts. Then run on the host of the chosen \
+                      copy: {up}"
                     )
                 } else if spare.is_empty() {
                     write!(
                         f,
-                        "containers on {homes}, each with its own data, and clients use all that \
-                         run. If that is intended, give it the label weft.replicated=true. \
-                         Otherwise run on the wrong host: {remove}"
+                        "containers with separate data on {homes}, and clients alternate between all running \
+                      copies. If clients can use any copy, give the service the label \
+                      weft.replicated=true. Otherwise choose the copy to keep, and run on each other host: \
+                      {remove}"
                     )
                 } else if homes.is_empty() {
                     write!(
@@ -150,8 +146,9 @@ impl Display for ProjectWarning {
                 } else {
                     write!(
                         f,
-                        "a spare copy on {}, which no client uses; the layout has {homes}. To remove the \
-                         spare, run there: {remove}. To use it instead, stop the service, and then run there: {up}",
+                        "a spare copy on {0}, which no client uses. Clients use the copy on {homes}. To \
+                      remove the spare, run on {0}: {remove}. To use the spare instead, stop the service \
+                      on {homes}, and then run on {0}: {up}",
                         joined(spare)
                     )
                 }
@@ -184,13 +181,14 @@ impl Display for ProjectWarning {
                 has_same_settings,
             } => {
                 let (what, remedy) = match has_same_settings {
-                    true => ("an older image", "pull or load that image there"),
-                    false => ("an earlier version", "bring the files there up to date"),
+                    true => ("an older image", "pull or load the newer image"),
+                    false => ("an earlier version", "update the project's files"),
                 };
                 write!(
                     f,
-                    "service {} of project {} runs {what} on {} than on {latest}; {remedy}, and \
-                     then run there: weft compose up -d",
+                    "service {0} of project {1} runs {what} on {2} than on {latest}. On {2}, {remedy}, \
+                     and then run: weft compose up -d. If you deploy the project from another machine, \
+                     run on that machine instead: weft deploy",
                     shown(service),
                     shown(project),
                     joined(nodes)

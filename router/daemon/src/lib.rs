@@ -64,6 +64,7 @@ struct Daemon {
     stop: Stop,
     ended: Arc<Ended>,
     map_watch: Arc<Watch>,
+    map_causes: weft_inspect::why::Causes,
     /// Warning of the metrics endpoint.
     metrics: Reported,
     /// Warnings for DNS names of this host that can't be resolved.
@@ -74,6 +75,7 @@ struct Daemon {
     labels: Reported,
     /// Warning that systemd-resolved can't be configured.
     resolved: Reported,
+    patience: parking_lot::Mutex<weft_host::warning::Patience>,
     externals: Arc<weft_host::external::Externals>,
     /// Present with `--kubernetes`.
     kubernetes: OnceLock<Arc<weft_kubernetes::Controller>>,

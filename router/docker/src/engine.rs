@@ -250,6 +250,16 @@ impl Event {
         self.actor.attributes.get("signal")?.parse().ok()
     }
 
+    /// Returns the exit status in the event `die`.
+    pub(super) fn exit_status(&self) -> Option<i32> {
+        self.actor.attributes.get("exitCode")?.parse().ok()
+    }
+
+    /// Seconds since 1970.
+    pub(super) fn seconds(&self) -> u64 {
+        Duration::from_nanos(self.time).as_secs()
+    }
+
     pub(super) fn is_of_engine(&self) -> bool {
         self.r#type == "daemon"
     }

@@ -64,6 +64,7 @@ pub(super) struct Inspected {
     pub(super) config: Config,
     pub(super) host_config: HostConfig,
     pub(super) state: State,
+    pub(super) restart_count: u32,
     pub(super) network_settings: NetworkSettings,
 }
 
@@ -112,6 +113,9 @@ pub(super) struct State {
     pub(super) paused: bool,
     pub(super) exit_code: i32,
     pub(super) started_at: String,
+    pub(super) finished_at: String,
+    #[serde(rename = "OOMKilled")]
+    pub(super) oom_killed: bool,
 }
 
 impl State {

@@ -2,7 +2,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `announce.rs`, `parts.rs` | tells the other hosts which services this host has |
+//! | `announce.rs`, `parts.rs`, `instances.rs` | tells the other hosts which services and containers this host has |
 //! | `layout.rs`, `turns.rs`, `facts.rs` | stores the layout that a command states, in turn, and asks other hosts about a project |
 //! | `versions.rs`, `matching.rs` | stores the versions that a command has started, and compares them with those of other hosts |
 //! | `hold.rs` | keeps a project's networks on weft, or takes them back to bridges |
@@ -15,6 +15,7 @@ mod announce;
 mod blocks;
 mod facts;
 mod hold;
+mod instances;
 mod layout;
 mod matching;
 mod moving;

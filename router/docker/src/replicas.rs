@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
@@ -24,23 +25,25 @@ use weft_model::{EndpointId, Label, Proto};
 use super::Driver;
 
 /// A container that still runs this long after its timeout has ignored a signal of `docker kill`.
-const KILL_MARGIN: Duration = Duration::from_secs(5);
+pub(super) const KILL_MARGIN: Duration = Duration::from_secs(5);
 /// The number that Docker gives to `SIGRTMIN`.
 const FIRST_REALTIME_SIGNAL: i32 = 34;
 
 impl Driver {
-    /// Handles the event of a signal. Other signals than those of a stop often reload a server.
-    pub(super) fn on_signal(&self, container: &str, signal: Option<i32>) {
-        let Some(summary) = self.private.summary_of(container) else {
-            return;
-        };
+    /// Returns the container if the signal is to end it. Other signals often reload a server.
+    pub(super) fn stopping(&self, container: &str, signal: Option<i32>) -> Option<Arc<Summary>> {
+        let summary = self.private.summary_of(container)?;
         let stopping = [
             Some(Signal::SIGKILL as i32),
             signal_number(&summary.stop_signal),
         ];
-        if signal.is_none() || !stopping.contains(&signal) {
+        stopping.contains(&Some(signal?)).then_some(summary)
+    }
+
+    pub(super) fn on_signal(&self, container: &str, signal: Option<i32>) {
+        let Some(summary) = self.stopping(container, signal) else {
             return;
-        }
+        };
         let Some(view) = self.core.view() else {
             return;
         };

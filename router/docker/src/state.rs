@@ -1,6 +1,7 @@
 //! State of the network driver. [`State`] has the data, and decides without I/O. [`DockerState`]
 //! owns it, and lends it to one closure at a time, so no caller can hold it while it waits.
 
+mod lives;
 mod networks;
 mod projects;
 mod replicas;
@@ -20,6 +21,7 @@ use super::Driver;
 use super::candidate::Candidate;
 use super::engine::{Engine, Info};
 use super::scopes::{Scope, Scopes};
+pub(super) use lives::{Life, LifeEvent, Lives};
 pub(super) use networks::{EngineNetwork, NetworkRole, Networks, Role};
 use projects::Projects;
 pub(super) use projects::is_in_cluster;
@@ -37,6 +39,7 @@ pub(super) struct State {
     pub(super) networks: Networks,
     pub(super) scopes: Scopes,
     pub(super) replicas: Replicas,
+    pub(super) lives: Lives,
     /// Warnings by the id of a running container.
     pub(super) container_warnings: BTreeMap<String, StackWarning>,
     /// The engine's ids of the endpoints whose containers have disabled IPv6.
@@ -59,8 +62,8 @@ pub struct DockerState {
     pub(super) announcing: tokio::sync::Mutex<()>,
     /// Locked while weft starts a container that has waited for it.
     pub(super) starting: tokio::sync::Mutex<()>,
-    /// Signals that the engine may have deleted volumes.
-    pub(super) deletions: tokio::sync::Notify,
+    /// Signals that the engine may have deleted volumes, or that a container's history has changed.
+    pub(super) news: tokio::sync::Notify,
 }
 
 impl DockerState {

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use weft_host::engine::summary::{DataMount, Membership, RequestedPort, Summary};
+use weft_host::engine::summary::{DataMount, Ending, Membership, RequestedPort, Summary};
 use weft_model::Proto;
 use weft_model::objects::{ContainerPorts, ServiceState, query_name};
 
@@ -70,9 +70,24 @@ pub(super) fn summarize(
         sockets: sockets.cloned().collect(),
         is_temporary: host_config.auto_remove,
         is_restarting: container.state.status == "restarting",
+        ending: ending(container),
         lacks_endpoint: false,
         stop_signal: config.stop_signal.as_str().unwrap_or_default().to_owned(),
         stop_timeout: Duration::from_secs(stop_timeout),
+    }
+}
+
+fn ending(container: &Inspected) -> Ending {
+    let state = &container.state;
+    let policy = container.host_config.restart_policy.name.as_str();
+    let time = humantime::parse_rfc3339(&state.finished_at).ok();
+    Ending {
+        time: time.and_then(|time| Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs())),
+        lacked_memory: state.oom_killed,
+        has_error: !state.error.is_empty(),
+        restarts: container.restart_count,
+        has_policy: !["", "no"].contains(&policy),
+        always_restarts: ["always", "unless-stopped"].contains(&policy),
     }
 }
 

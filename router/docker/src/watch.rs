@@ -12,6 +12,7 @@ use weft_host::engine::presence;
 
 use super::engine::{Engine, Event, Info};
 use super::plugin::{DriverSocket, router};
+use super::state::{LifeEvent, Lives};
 use super::{Driver, default_address};
 
 /// Interval for checking whether an engine runs, and whether the driver's socket still exists.
@@ -94,9 +95,10 @@ async fn watch_engines(driver: &Arc<Driver>) {
             *driver.state.engine.lock().await = Some(engine.clone());
             let ended = watch_events(driver, &engine).await;
             *driver.state.engine.lock().await = None;
-            driver
-                .state
-                .change(|state| state.container_warnings.clear());
+            driver.state.change(|state| {
+                state.container_warnings.clear();
+                state.lives = Lives::default();
+            });
             debug!(?ended, "disconnected from Docker");
         }
 
@@ -122,7 +124,7 @@ async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
 
     driver.sync_networks().await?;
     driver.describe_containers(engine).await?;
-    driver.state.deletions.notify_one();
+    driver.state.news.notify_one();
     driver.start_waiting(engine).await?;
     driver.start_interrupted(engine).await;
 
@@ -151,7 +153,7 @@ async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
                     handle_event(driver, engine, &mut inspections, &event);
                 }
                 if event.action == "destroy" {
-                    driver.state.deletions.notify_one();
+                    driver.state.news.notify_one();
                 }
             }
             changed = views.changed() => {
@@ -188,8 +190,10 @@ fn handle_event(
 ) {
     let driver = driver.clone();
     let container = event.container().to_owned();
+    driver.note_life(event);
     match event.action.as_str() {
         "kill" => return driver.on_signal(&container, event.signal()),
+        "stop" => return,
         "start" => driver.on_start(&container),
         "die" => {
             driver
@@ -234,6 +238,21 @@ fn handle_event(
 }
 
 impl Driver {
+    fn note_life(&self, event: &Event) {
+        let id = event.container();
+        let happened = match event.action.as_str() {
+            "start" => LifeEvent::Start,
+            "kill" if self.stopping(id, event.signal()).is_some() => LifeEvent::Signal,
+            "die" => LifeEvent::Death(event.exit_status().unwrap_or_default()),
+            "stop" => LifeEvent::Stop,
+            "destroy" => LifeEvent::Removal,
+            _ => return,
+        };
+        self.state
+            .change(|state| state.lives.note(id, happened, event.seconds()));
+        self.state.news.notify_one();
+    }
+
     /// Applies the engine's new stop timeout to all containers.
     async fn on_reload(&self, engine: &Engine, event: &Event) -> Result<()> {
         let new = event.default_stop_timeout();

@@ -35,6 +35,8 @@ pub struct Containers {
     pub ports: tokio::sync::Mutex<()>,
     /// `None` until all containers were checked once.
     pub(crate) ipv4_only: watch::Sender<Option<Ipv4OnlyPorts>>,
+    /// The engines' ids of the running containers that have listened on a port.
+    pub servers: watch::Sender<BTreeSet<String>>,
     pub stops: Stops,
     pub(crate) requested_labels: RequestedLabels,
 }
@@ -56,6 +58,7 @@ impl Containers {
             attachments: watch::Sender::new(Arc::new(attachments)),
             ports: tokio::sync::Mutex::default(),
             ipv4_only: watch::Sender::default(),
+            servers: watch::Sender::default(),
             stops: Stops::default(),
             requested_labels: RequestedLabels::default(),
         }
@@ -98,7 +101,7 @@ impl Containers {
     }
 
     /// Returns the id that the container's engine has for it.
-    pub(crate) fn engine_id(&self, id: EndpointId) -> Option<String> {
+    pub fn engine_id(&self, id: EndpointId) -> Option<String> {
         let attachments = self.attachments();
         let known = attachments.container(&id).map(str::to_owned);
         known.or_else(|| attachments.get(&id)?.engine_id())

@@ -27,9 +27,9 @@ pub type Down = BTreeMap<NodeId, Option<u64>>;
 
 /// Rows of `weft ps`. Endpoints of hosts that are down come last.
 pub fn endpoints(view: &View, down: &Down) -> Vec<EndpointRow> {
-    let unready = view.unready();
+    let ailments = view.ailments();
     let present = view.endpoints.iter().map(|e| EndpointRow {
-        state: unready.get(&e.id).copied(),
+        state: ailments.get(&e.id).map(|found| found.result.condition),
         ..endpoint_row(view, e)
     });
     let lost = lost(view, down).map(|(endpoint, for_secs)| EndpointRow {

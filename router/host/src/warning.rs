@@ -2,6 +2,7 @@
 
 mod class;
 mod held_ports;
+mod patience;
 pub mod policy;
 pub mod shared_names;
 pub mod stack;
@@ -11,16 +12,16 @@ use std::fmt::{self, Display};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
 
 use ipnet::Ipv4Net;
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use serde_json::Value;
-use weft_compose::warning::ProjectWarning;
+use weft_compose::warning::{HealthWarning, ProjectWarning};
 use weft_kernel::KernelWarning;
 use weft_model::control::Warning;
 use weft_model::ended_access::EndedAccess;
+use weft_model::health::{ContainerState, ServiceHealth, ServiceKind, moment};
 use weft_model::objects::{ClosedPorts, Liveness, Member, Rate, UPGRADE_STOPPED};
 use weft_model::view::{Blocked, View, node_name};
 use weft_model::waits::{Usage, Wait};
@@ -28,8 +29,11 @@ use weft_model::warning::{Class, Classified, ClusterWarning, Node};
 use weft_model::{EndpointId, Label, NodeId, NodeName, Proto, ServiceName, command};
 
 pub(crate) use held_ports::ports_held;
+pub use patience::Patience;
 use policy::PolicyWarning;
 
+/// Number of services that the warning about a host names.
+const MAX_SERVICES: usize = 5;
 const SAVE_NODE: &str =
     "weft backup weft.tar && weft down --yes && weft restore weft.tar && weft up";
 
@@ -59,6 +63,8 @@ pub enum DaemonWarning {
         /// Seconds since 1970, if this host saw it go down.
         since: Option<u64>,
         containers: usize,
+        /// The services that it has taken with it.
+        services: Vec<String>,
     },
     /// A member gets no sessions because of its version.
     TooOld { node: Node, needed: String },
@@ -86,7 +92,7 @@ pub enum DaemonWarning {
         spare: IpAddr,
     },
     /// This node is being drained (`weft node drain`).
-    NodeDrained,
+    NodeDrained { node: NodeName },
     /// An upgrade has kept a port open past the firewall, and the administrator has not confirmed it.
     PortException {
         ports: String,
@@ -182,6 +188,8 @@ pub enum DaemonWarning {
     #[serde(untagged)]
     Project(ProjectWarning),
     #[serde(untagged)]
+    Health(HealthWarning),
+    #[serde(untagged)]
     Wait(Wait),
     #[serde(untagged)]
     Kernel(KernelWarning),
@@ -259,7 +267,8 @@ pub fn causes(
     all.extend(conflict);
 
     if view.draining.contains(&view.me) {
-        all.push(DaemonWarning::NodeDrained);
+        let node = node_name(view, &view.me);
+        all.push(DaemonWarning::NodeDrained { node });
     }
     all.extend(name_shared(view));
     all.extend(cut_off(view));
@@ -276,6 +285,23 @@ pub fn causes(
     all
 }
 
+/// Returns the warnings about services that don't work, unless `no-backend-ready` has them.
+pub fn of_health(view: &View, services: &[ServiceHealth]) -> Vec<DaemonWarning> {
+    let is_covered = |one: &ServiceHealth| {
+        let service = view
+            .service(&one.name)
+            .filter(|_| one.kind == ServiceKind::Service);
+        service.is_some_and(|service| view.lacks_ready(service))
+    };
+    let others: Vec<_> = services
+        .iter()
+        .filter(|one| !is_covered(one))
+        .cloned()
+        .collect();
+    let warnings = HealthWarning::all(&others).into_iter();
+    warnings.map(DaemonWarning::Health).collect()
+}
+
 /// Drops the warnings about other members if this host was removed, because nobody answers it.
 pub fn drop_effects_of_removal(all: &mut Vec<DaemonWarning>) {
     use DaemonWarning::{AddressesBlocked, Cluster, CutOff, HostDown};
@@ -287,14 +313,22 @@ pub fn drop_effects_of_removal(all: &mut Vec<DaemonWarning>) {
         all.retain(|one| {
             !matches!(
                 one,
-                AddressesBlocked { .. } | CutOff { .. } | HostDown { .. } | DaemonWarning::Wait(_)
+                AddressesBlocked { .. }
+                    | CutOff { .. }
+                    | HostDown { .. }
+                    | DaemonWarning::Health(_)
+                    | DaemonWarning::Wait(_)
             )
         });
     }
 }
 
 /// Warnings for members that are down. `since` returns when the member with this name went down.
-pub fn hosts_down(view: &View, since: impl Fn(&str) -> Option<u64>) -> Vec<DaemonWarning> {
+pub fn hosts_down(
+    view: &View,
+    services: &[ServiceHealth],
+    since: impl Fn(&str) -> Option<u64>,
+) -> Vec<DaemonWarning> {
     let down = view.members.iter();
     let down = down.filter(|member| member.liveness == Liveness::Down);
     down.map(|member| {
@@ -307,7 +341,16 @@ pub fn hosts_down(view: &View, since: impl Fn(&str) -> Option<u64>) -> Vec<Daemo
 
         let away = view.away.iter().map(|away| &away.endpoint);
         let workloads = away.filter(|e| e.node == member.id && e.is_workload());
+        let is_taken = |service: &&ServiceHealth| {
+            let mut lost = service
+                .containers
+                .iter()
+                .filter(|one| one.state == ContainerState::Lost);
+            service.serving == 0 && lost.any(|one| one.node == member.name)
+        };
+        let taken = services.iter().filter(is_taken);
         DaemonWarning::HostDown {
+            services: taken.map(|service| service.name.clone()).collect(),
             node: unique_name(view, member),
             since: since(member.name.as_str()),
             containers: workloads.count(),
@@ -329,10 +372,8 @@ fn cut_off(view: &View) -> Option<DaemonWarning> {
     }
 
     let others = view.members.iter().filter(|member| member.id != view.me);
-    let others = others.filter(|member| !view.is_too_old(&member.id));
-    let (down, known): (Vec<&Member>, Vec<&Member>) =
-        others.partition(|member| member.liveness == Liveness::Down);
-    (known.is_empty() && down.len() > 1).then_some(DaemonWarning::CutOff { nodes: down.len() })
+    let nodes = others.filter(|member| !view.is_too_old(&member.id)).count();
+    view.is_cut_off().then_some(DaemonWarning::CutOff { nodes })
 }
 
 /// Warning if another node has this node's name.
@@ -413,10 +454,12 @@ impl Display for DaemonWarning {
                 node,
                 since,
                 containers,
-            } => write_host_down(f, node, *since, *containers),
+                services,
+            } => write_host_down(f, node, *since, *containers, services),
             DaemonWarning::AccessEnded(access) => write!(f, "since the upgrade, {access}"),
             DaemonWarning::Policy(warning) => warning.fmt(f),
             DaemonWarning::Project(warning) => warning.fmt(f),
+            DaemonWarning::Health(warning) => warning.fmt(f),
             DaemonWarning::Stack(warning) => warning.fmt(f),
             DaemonWarning::Wait(wait) => wait.fmt(f),
             DaemonWarning::ContainerLimitNear { container, usage } => {
@@ -424,8 +467,8 @@ impl Display for DaemonWarning {
             }
             DaemonWarning::StateDeleted { file } => write!(
                 f,
-                "{} was deleted or replaced, so this node ends with its daemon. To save it, run \
-                 now: {SAVE_NODE}",
+                "{} was deleted or replaced, so this host loses its membership of the cluster when \
+                 its weft stops. To prevent that, run on this host now: {SAVE_NODE}",
                 file.display()
             ),
             DaemonWarning::TooOld { node, needed } => write!(
@@ -485,9 +528,10 @@ impl Display for DaemonWarning {
                     write!(f, ". To open it in the firewall instead, first run: {allow}")
                 })
             }
-            DaemonWarning::NodeDrained => f.write_str(
-                "this node is drained: services send no new connections to its containers; to \
-                 undo this: weft node drain --undo",
+            DaemonWarning::NodeDrained { node } => write!(
+                f,
+                "{node} is drained: services send no new connections to its containers; to \
+                 undo this, run on {node}: weft node drain --undo",
             ),
             DaemonWarning::NameShared { name, node } => write!(
                 f,
@@ -573,15 +617,10 @@ fn write_host_down(
     node: &Node,
     since: Option<u64>,
     containers: usize,
+    services: &[String],
 ) -> fmt::Result {
     let mut details = Vec::new();
-    if let Some(since) = since {
-        let since = UNIX_EPOCH + Duration::from_secs(since);
-        details.push(format!(
-            "since {}",
-            humantime::format_rfc3339_seconds(since)
-        ));
-    }
+    details.extend(since.map(|since| format!("since {}", moment(since))));
     match containers {
         0 => {}
         1 => details.push("1 container".to_owned()),
@@ -591,6 +630,21 @@ fn write_host_down(
     write!(f, "{node} is down")?;
     if !details.is_empty() {
         write!(f, " ({})", details.join(", "))?;
+    }
+    match services {
+        [] => {}
+        [only] => write!(f, "; {only} has no other copy that serves")?,
+        [named @ .., _] if named.len() >= MAX_SERVICES => write!(
+            f,
+            "; {} and {} more have no other copy that serves",
+            named[..MAX_SERVICES].join(", "),
+            services.len() - MAX_SERVICES
+        )?,
+        [named @ .., last] => write!(
+            f,
+            "; {} and {last} have no other copy that serves",
+            named.join(", ")
+        )?,
     }
     write!(
         f,

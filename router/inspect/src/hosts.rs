@@ -63,7 +63,7 @@ impl HostStatus {
     }
 
     pub fn set_warnings(&mut self, mut warnings: Vec<Warning>) {
-        warnings.sort_by_key(|warning| warning.severity);
+        warnings.sort_by_key(Warning::urgency);
         self.state = match warnings.first().map(|worst| worst.severity) {
             None | Some(Some(Severity::Note)) => HostState::Ok,
             Some(Some(Severity::Error)) => HostState::Error,
@@ -181,7 +181,8 @@ fn cleaned(mut warning: Warning) -> Warning {
 
 /// Encodes as many warnings after the first `skip` as fit one answer.
 pub fn for_member(version: String, mut warnings: Vec<Warning>, skip: usize) -> Vec<u8> {
-    warnings.sort_by_key(|warning| warning.severity);
+    // The host that asks has those about services itself.
+    warnings.sort_by_key(|warning| (warning.is_about_service(), warning.severity));
     let mut part = StatusPart {
         version,
         total: warnings.len(),
@@ -227,7 +228,7 @@ mod tests {
         let is_offered = |command: &str, me| {
             let warning = Warning {
                 remedy: Some(command.to_owned()),
-                ..to_warning(&DaemonWarning::NodeDrained)
+                ..to_warning(&DaemonWarning::NoAdministrator)
             };
             let host = HostStatus {
                 me,
@@ -291,9 +292,12 @@ mod tests {
         let long = DaemonWarning::DiskStalled {
             file: "ä".repeat(2000).into(),
         };
-        let all = vec![to_warning(&DaemonWarning::NodeDrained), to_warning(&long)];
+        let all = vec![
+            to_warning(&DaemonWarning::NoAdministrator),
+            to_warning(&long),
+        ];
 
-        for (skip, code) in [(0, "disk-stalled"), (1, "node-drained")] {
+        for (skip, code) in [(0, "disk-stalled"), (1, "no-administrator")] {
             let bytes = for_member("1.0.0".to_owned(), all.clone(), skip);
             let part: StatusPart = serde_json::from_slice(&bytes).unwrap();
             assert!(bytes.len() <= MAX_DIAGNOSTICS);

@@ -3,9 +3,11 @@
 
 pub mod bench;
 pub mod events;
+pub mod findings;
 pub mod flows;
 pub mod hosts;
 mod loss;
+mod own_names;
 pub mod peers;
 pub mod uplinks;
 pub mod why;

@@ -8,6 +8,8 @@
 //! Each end of the path is checked by its own host, which is queried over the encrypted session.
 
 mod addresses;
+mod application;
+mod causes;
 mod check;
 mod cluster_ip;
 mod down;
@@ -58,7 +60,9 @@ use weft_model::warning::ClusterWarning;
 use weft_model::{ErrorKind, Proto};
 
 use crate::events::EventLog;
+use crate::own_names::with_own_names;
 use addresses::PeerAddresses;
+pub use causes::Causes;
 pub use check::CheckError;
 use check::Origin;
 use fault::{Fault, is_port_full};
@@ -120,6 +124,7 @@ impl Tracer {
                 Trace::failed(unknown.at(Stage::Name, place))
             }
         };
+        application::apply(&view, &request, &mut trace);
         network_policy::apply(self.kubernetes.as_deref(), &view, &mut trace).await;
         firewall::apply(&self.publisher, &view, &mut trace).await;
         steps.extend(trace.steps);
@@ -169,6 +174,12 @@ impl Tracer {
         let now = self.addresses(&view).await;
         // A changed address explains packets that were lost during the test.
         steps.splice(0..0, before.changes(&now, &others));
+        for step in steps
+            .iter_mut()
+            .filter(|step| Stage::of_step(&step.step) <= Stage::Reach)
+        {
+            step.text = with_own_names(&view, &step.text);
+        }
         let mut why = verdict::verdict(&question, steps, rtt);
         if let Ok(Sender::Outside(ip)) = parties::sender(&view, &request.from)
             && view.lan_at(ip).is_none()

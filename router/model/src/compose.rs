@@ -138,6 +138,9 @@ pub struct PlanRequest {
     pub services: BTreeSet<String>,
     /// The plan ends with this process.
     pub pid: u32,
+    /// The process ends once the containers run. Until then, missing ones are no alarm.
+    #[serde(default)]
+    pub is_rollout: bool,
 }
 
 /// Request to begin or end this host's turn. A turn also ends with the process.

@@ -251,6 +251,23 @@ pub struct Warning {
     pub subject: Option<Subject>,
 }
 
+impl Warning {
+    /// Sorts the most urgent first. A host that is cut off knows nothing else for sure. Within a
+    /// severity, the effects on services precede their causes.
+    pub fn urgency(&self) -> impl Ord + use<> {
+        (
+            self.code != "cut-off",
+            self.severity,
+            !self.is_about_service(),
+        )
+    }
+
+    pub fn is_about_service(&self) -> bool {
+        let mut subject = self.subject.iter();
+        subject.any(|one| one.kind == SubjectKind::Service)
+    }
+}
+
 /// Sorts the worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -20,6 +20,7 @@ pub mod events;
 pub mod explain;
 pub mod flows;
 pub mod handshake;
+pub mod health;
 pub mod host;
 mod id;
 pub mod in_use;

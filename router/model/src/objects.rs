@@ -18,6 +18,7 @@ mod groups;
 mod health;
 mod home;
 mod host_ports;
+mod instance;
 mod kind;
 mod level;
 mod limits;
@@ -53,6 +54,7 @@ pub use groups::*;
 pub use health::*;
 pub use home::*;
 pub use host_ports::*;
+pub use instance::{Instance, Run};
 pub use kind::{Kind, Scope};
 pub use level::*;
 pub use limits::*;
@@ -106,6 +108,7 @@ pub enum Object {
     ProjectFile(ProjectFile),
     Placement(Placement),
     Turn(Turn),
+    Instance(Instance),
     PortReservation(PortReservation),
     ClosedPorts(ClosedPorts),
     /// The writer's public X25519 key.
@@ -123,6 +126,7 @@ pub enum Announcement {
     File(ProjectFile),
     Placement(Placement),
     Turn(Turn),
+    Instance(Instance),
     Port(PortReservation),
     Closed(ClosedPorts),
 }
@@ -135,6 +139,7 @@ impl From<Announcement> for Object {
             Announcement::File(part) => Object::ProjectFile(part),
             Announcement::Placement(one) => Object::Placement(one),
             Announcement::Turn(turn) => Object::Turn(turn),
+            Announcement::Instance(one) => Object::Instance(one),
             Announcement::Port(reservation) => Object::PortReservation(reservation),
             Announcement::Closed(closed) => Object::ClosedPorts(closed),
         }
@@ -179,6 +184,7 @@ impl Object {
             Object::ProjectFile(_) => Kind::PROJECT_FILE,
             Object::Placement(_) => Kind::PLACEMENT,
             Object::Turn(_) => Kind::TURN,
+            Object::Instance(_) => Kind::INSTANCE,
             Object::PortReservation(_) => Kind::PORT_RESERVATION,
             Object::ClosedPorts(_) => Kind::CLOSED_PORTS,
             Object::NoiseKey(_) => Kind::NOISE_KEY,
@@ -217,6 +223,7 @@ impl Object {
             Object::ProjectFile(part) => part.key(),
             Object::Placement(one) => one.key(),
             Object::Turn(turn) => turn.key(),
+            Object::Instance(one) => one.key(),
             Object::PortReservation(reservation) => reservation.key(),
             Object::ClosedPorts(closed) => closed.key(),
             Object::Inventory(inventory) => inventory.key(),
@@ -252,6 +259,7 @@ impl Object {
             Object::ProjectFile(v) => [versioned(kind, v), v.tail()].concat(),
             Object::Placement(v) => versioned(kind, v),
             Object::Turn(v) => versioned(kind, v),
+            Object::Instance(v) => versioned(kind, v),
             Object::PortReservation(v) => versioned(kind, v),
             Object::ClosedPorts(v) => versioned(kind, v),
             Object::NoiseKey(v) => versioned(kind, v),
@@ -304,6 +312,7 @@ impl Object {
             Kind::PROJECT_PART => Object::ProjectPart(read(kind, value)?),
             Kind::PLACEMENT => Object::Placement(read(kind, value)?),
             Kind::TURN => Object::Turn(read(kind, value)?),
+            Kind::INSTANCE => Object::Instance(read(kind, value)?),
             Kind::PROJECT_HOMES => Object::ProjectHomes(read(kind, value)?),
             Kind::PROJECT_FILE => {
                 Object::ProjectFile(ProjectFile::decode(value.strip_prefix(&[kind.version()])?)?)

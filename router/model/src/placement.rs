@@ -14,8 +14,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::objects::{
     Data, HostList, HostPrefix, Level, ListRole, Liveness, Placement, SERVICE_TAG_LABEL,
-    ServiceDefinition, service_tag,
+    ServiceDefinition, query_name, service_tag,
 };
+use crate::text::plain;
 use crate::view::View;
 use crate::{NodeId, NodeName};
 pub use statements::Remains;
@@ -202,6 +203,20 @@ impl View {
                 .insert(service, Layout { sites });
         }
         projects
+    }
+
+    /// Returns a name such as `shop/default` for a network of a Compose project.
+    pub fn compose_name_of(&self, network: &str) -> Option<String> {
+        let (readable, _hash) = network.rsplit_once('-')?;
+        let parts = self.projects.iter().map(|(_, part)| part);
+        let mut users =
+            parts.filter(|part| part.networks.iter().any(|one| one.as_str() == network));
+        users.find_map(|part| {
+            let key = readable
+                .strip_prefix(&query_name(&part.project))?
+                .strip_prefix('-')?;
+            Some(plain(format!("{}/{key}", part.project)))
+        })
     }
 
     pub fn layouts_of(&self, project: &str) -> Layouts {

@@ -6,6 +6,7 @@
 
 mod awaited;
 mod backends;
+mod diagnosis;
 mod external;
 mod selection;
 
@@ -24,8 +25,8 @@ use crate::objects::Binding;
 use crate::objects::{ClosedPorts, PolicyMode, services_of_containers, unrecorded_services};
 use crate::objects::{Endpoint, Liveness, ManualName, Member, NetworkView, Rule, Service};
 use crate::objects::{
-    Kind, Level, Placement, PortReservation, ProjectFile, ProjectHomes, ProjectPart, PublicKey,
-    REPLICATED_LABEL, Turn,
+    Instance, Kind, Level, Placement, PortReservation, ProjectFile, ProjectHomes, ProjectPart,
+    PublicKey, REPLICATED_LABEL, Turn,
 };
 use crate::path::{Path, PathInfo};
 use crate::public::is_public;
@@ -35,6 +36,7 @@ use crate::waits::{Usage, Wait};
 use crate::warning::ClusterWarning;
 use crate::{AddressPlan, ClusterId, EndpointId, NodeId, NodeName, Now};
 pub use backends::{BackendPort, Backends, drained_nodes};
+pub use diagnosis::Ailments;
 pub use selection::Selection;
 
 /// State of a peer, as `weft peers` shows it.
@@ -140,6 +142,8 @@ pub struct View {
     pub placements: Vec<(NodeId, Placement)>,
     /// The changes of Compose projects for which members want or have the turn.
     pub turns: Vec<(NodeId, Turn)>,
+    /// The containers that members are meant to run, also members that are down.
+    pub instances: Vec<(NodeId, Instance)>,
     /// Removed nodes whose addresses are not free yet.
     pub blocked: Vec<Blocked>,
     /// State of the `vxlan` carrier; `None` if this host lists no trusted subnet and doesn't use
@@ -246,6 +250,7 @@ impl View {
             files: Vec::new(),
             placements: Vec::new(),
             turns: Vec::new(),
+            instances: Vec::new(),
             blocked: Vec::new(),
             vxlan: None,
             admissions: BTreeMap::new(),

@@ -87,8 +87,8 @@ impl fmt::Display for Wait {
                 needed,
             } => write!(
                 f,
-                "{owner} can give few or no addresses to other hosts until {needed} of these are \
-                 back: {}. If they will never return: {}",
+                "{owner} can pass few or no free container addresses to other hosts until {needed} of \
+                 the following hosts answer again: {}. If the listed hosts will never return, run: {}",
                 list(silent),
                 self.removals()
             ),

@@ -302,7 +302,7 @@ impl fmt::Display for ClusterWarning {
             ClusterWarning::CloneWrites { node } => {
                 write!(
                     f,
-                    "{} runs twice: another process writes with its key",
+                    "{} runs twice, probably from a copied disk: another process writes with its key",
                     node.id
                 )
             }
@@ -386,8 +386,8 @@ impl fmt::Display for ClusterWarning {
             ClusterWarning::NetworkNearlyFull { network, net } => write!(
                 f,
                 "network \"{network}\" ({net}) is nearly full: at most a fifth of its addresses \
-                 are free; detach unused endpoints, or create a larger network with weft network \
-                 create"
+                 are free; remove the containers that you no longer need, or use a larger \
+                 network (weft network create, or an ipam subnet in a Compose file)"
             ),
             ClusterWarning::NetworkGone {
                 endpoint,

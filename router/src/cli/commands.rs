@@ -20,6 +20,7 @@ use weft_model::{EndpointId, Label, ServiceName, command, refers_to_node};
 
 use super::cluster_args::Switch;
 use super::environment::{Environment, need_root};
+use super::inspect;
 use super::target::{Found, usual_ifnames};
 use super::{
     AttachArgs, Cli, Command, DetachArgs, DnsCommand, DoctorArgs, Inner, NetworkCommand,
@@ -434,11 +435,7 @@ fn service_command(command: ServiceCommand, client: &Client) -> anyhow::Result<(
             let rows: Vec<ServiceRow> = client.get(&routes::SERVICES)?;
             show::data(json.json, &rows, |rows| show::services(rows));
         }
-        ServiceCommand::Inspect { name, json } => {
-            let mut row = find_service(client, &name)?;
-            service::add_connections(&mut row, client);
-            show::data(json.json, &row, show::service);
-        }
+        ServiceCommand::Inspect { name, json } => inspect::service(&name, json.json, client)?,
         ServiceCommand::Update(args) => {
             let present = find_service(client, &args.name)?;
             let next = service::updated(present.spec.clone(), &args)?;

@@ -24,8 +24,8 @@ pub(crate) enum ServiceCommand {
     Ls(JsonFlag),
     /// Show one service
     Inspect {
-        /// Name of the service
-        name: ServiceName,
+        /// Name of the service, or PROJECT/SERVICE for one of Compose
+        name: String,
         #[command(flatten)]
         json: JsonFlag,
     },

@@ -1,13 +1,11 @@
 //! `weft status`, and `--cluster` for it and for `weft doctor`.
 
-use std::collections::BTreeMap;
-
 use clap::Args;
 use serde::Serialize;
 use weft_client::{Client, routes};
+use weft_inspect::findings::{Finding, findings};
 use weft_inspect::hosts::{self, HostState, HostStatus};
-use weft_model::command;
-use weft_model::control::Severity;
+use weft_model::{Label, command};
 
 use super::JsonFlag;
 use crate::doctor::{self, Diagnosis};
@@ -95,11 +93,6 @@ fn unchecked_text(hosts: &[String]) -> String {
 }
 
 fn text(hosts: &[HostStatus]) -> String {
-    let hosts: Vec<_> = hosts
-        .iter()
-        .cloned()
-        .map(HostStatus::with_checked_remedies)
-        .collect();
     let rows = hosts.iter().map(|host| {
         let state = match host.state {
             HostState::Down => "down",
@@ -119,35 +112,32 @@ fn text(hosts: &[HostStatus]) -> String {
     });
     let mut text = show::table(&["NAME", "STATE", "VERSION", "WARNINGS"], rows).unwrap_or_default();
 
-    // All hosts report a problem of the cluster, which is shown once.
-    let mut reporters = BTreeMap::<_, Vec<&str>>::new();
-    for host in &hosts {
-        for warning in &host.warnings {
-            let key = (
-                warning.severity,
-                &warning.code,
-                &warning.text,
-                doctor::further_remedy(warning),
-            );
-            reporters.entry(key).or_default().push(host.name.as_str());
-        }
-    }
-    for ((severity, code, warning, remedy), names) in reporters {
-        let label = show::colour::state(match severity {
-            Some(Severity::Error) => "error",
-            Some(Severity::Warning) | None => "warning",
-            Some(Severity::Note) => "note",
-        });
-        text += &format!("\n{label} on {} ({code}): {warning}", names.join(", "));
-        text.extend(remedy.map(|command| format!("\n    {command}")));
-    }
-
-    for host in hosts.iter().filter(|host| host.omitted > 0) {
+    let me = hosts.iter().find(|host| host.me).map(|host| &host.name);
+    let mut has_foreign = false;
+    for Finding {
+        warning,
+        hosts,
+        command,
+    } in findings(hosts)
+    {
+        let names: Vec<&str> = hosts.iter().map(Label::as_str).collect();
+        let label = show::severity(&warning);
         text += &format!(
-            "\nfor all warnings of {}: {}",
-            host.name,
-            command!("weft --on {} status", host.name)
+            "\n{label} on {} ({}): {}",
+            names.join(", "),
+            warning.code,
+            warning.text
         );
+        let is_further = |command: &String| !warning.text.contains(command);
+        text.extend(
+            command
+                .filter(is_further)
+                .map(|command| format!("\n    {command}")),
+        );
+        has_foreign |= !warning.is_about_service() && !hosts.iter().any(|name| Some(name) == me);
+    }
+    if has_foreign {
+        text += "\n\n\"This host\" is the one that reports a warning. Run its commands there, unless they name a host.";
     }
     text
 }

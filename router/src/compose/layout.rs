@@ -179,6 +179,7 @@ impl<'a> Settler<'a> {
             project: self.model.name.clone(),
             services: services.into_iter().cloned().collect(),
             pid: std::process::id(),
+            is_rollout: self.arguments.has(&["-d", "--detach", "--wait"]),
         };
         self.client.post(&routes::COMPOSE_PLAN, &plan)?;
         Ok(())

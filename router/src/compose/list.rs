@@ -8,11 +8,11 @@ use anyhow::{Result, bail};
 use weft_client::{Client, routes};
 use weft_compose::arguments::Arguments;
 use weft_compose::rows::{all_rows, rows_of};
-use weft_compose::versions::outdated;
 use weft_model::compose::{ProjectState, ServiceOnHost};
 use weft_model::objects::ContainerPorts;
 
 use super::program::Compose;
+use super::ps;
 use crate::show;
 
 pub(super) fn project_state(client: &Client, project: &str) -> Result<ProjectState> {
@@ -32,14 +32,14 @@ fn on_weft(
     arguments: &Arguments,
     compose: &Compose,
     client: &Client,
-) -> Result<Option<ProjectState>> {
+) -> Result<Option<(String, ProjectState)>> {
     let Some(name) = project_name(arguments, compose)? else {
         return Ok(None);
     };
     let state = project_state(client, &name)?;
     Ok(
         (state.is_held || !state.services.is_empty() || arguments.has(&["--json"]))
-            .then_some(state),
+            .then_some((name, state)),
     )
 }
 
@@ -53,7 +53,7 @@ pub(super) fn ps(
         eprintln!("weft: note: with these flags, Compose answers for this host only");
         return Ok(None);
     }
-    let Some(state) = on_weft(arguments, compose, client)? else {
+    let Some((project, state)) = on_weft(arguments, compose, client)? else {
         return Ok(None);
     };
 
@@ -74,52 +74,17 @@ pub(super) fn ps(
     } else {
         named.collect()
     };
+    let mut health = client.get(&routes::HEALTH)?;
+    health.retain(|one| {
+        let is_named = |name| arguments.operands.is_empty() || arguments.operands.contains(&name);
+        one.in_project()
+            .is_some_and(|(of, name)| of == project && is_named(name.to_owned()))
+    });
+    let rows = ps::rows(&state, rows, &health);
     show::data(arguments.has(&["--json"]), &rows, |rows| {
-        table(&state, rows)
+        ps::text(rows, &health)
     });
     Ok(Some(ExitCode::SUCCESS))
-}
-
-/// Says whether a copy is outdated, or why this host's clients don't use it.
-fn remark(state: &ProjectState, row: &ServiceOnHost) -> &'static str {
-    let layout = state.layout.services.get(&row.service).into_iter();
-    let mut rivals = layout.flat_map(|layout| layout.rivals());
-    if outdated(state, &row.service).is_some_and(|found| found.nodes.contains(&row.node)) {
-        ", outdated"
-    } else if !row.spare {
-        ""
-    } else if rivals.any(|one| one.node == row.node) {
-        ", for other clients"
-    } else {
-        ", spare"
-    }
-}
-
-fn table(state: &ProjectState, rows: &[&ServiceOnHost]) -> String {
-    let mut lines = Vec::new();
-    for row in rows {
-        let here = if row.local { " *" } else { "" };
-        let first = [
-            row.service.clone(),
-            format!("{}{here}", row.node),
-            format!("{}{}", row.state, remark(state, row)),
-        ];
-        if row.containers.is_empty() {
-            lines.push([first.clone(), ["-"; 3].map(str::to_owned)].concat());
-        }
-        for container in &row.containers {
-            let rest = [
-                container.name.to_string(),
-                show::list(&container.ips),
-                show::list(&container.ports),
-            ];
-            lines.push([first.clone(), rest].concat());
-        }
-    }
-
-    let head = ["SERVICE", "NODE", "STATE", "CONTAINER", "ADDRESS", "PORTS"];
-    show::table(&head, lines.into_iter())
-        .unwrap_or_else(|| "no host has such containers".to_owned())
 }
 
 /// Returns `None` if Compose is to answer.
@@ -131,7 +96,8 @@ pub(super) fn port(
     let [service, target] = &arguments.operands[..] else {
         return Ok(None);
     };
-    let (Ok(target), Some(state)) = (target.parse::<u16>(), on_weft(arguments, compose, client)?)
+    let (Ok(target), Some((_, state))) =
+        (target.parse::<u16>(), on_weft(arguments, compose, client)?)
     else {
         return Ok(None);
     };

@@ -24,7 +24,7 @@ pub(crate) fn services(rows: &[ServiceRow]) -> String {
     let cells = rows.iter().map(|row| {
         let description = row.spec.description.as_deref().unwrap_or("-");
         let mut cells = vec![
-            row.spec.name.to_string(),
+            row.spec.shown_name(),
             row.vip.to_string(),
             ports(row),
             published(row),

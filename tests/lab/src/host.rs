@@ -495,6 +495,19 @@ impl Host {
         if let Some(machine) = self.0.machine.get() {
             return machine.enter(args);
         }
+        self.enter_network(args)
+    }
+
+    /// Like [`Self::spawn`], with this machine's own files even if the host has booted others.
+    pub fn spawn_in_network(&self, name: &str, args: &[&str]) -> Spawned {
+        Spawned::start(
+            &self.enter_network(args),
+            &self.env(),
+            &self.0.dir.join(name),
+        )
+    }
+
+    fn enter_network(&self, args: &[&str]) -> Vec<String> {
         let own = [self.0.netns.path(), path_text(&self.resolv_conf())];
         let enter = [binary("lab-tool"), "enter".to_owned()];
         let argv = args.iter().map(|word| (*word).to_owned());

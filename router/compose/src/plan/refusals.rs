@@ -14,10 +14,11 @@ use weft_model::shell::shown;
 use super::{Decision, Plan, Planner, Step};
 use crate::definitions::{Difference, definitions};
 use crate::model::Mount;
+use crate::remedies::{removing, starting};
 use crate::rows::local_row;
 use crate::storage::storage_ids;
 use crate::volumes::split_volumes;
-use crate::warning::{joined, removing, starting};
+use crate::warning::joined;
 
 /// The codes of `--accept`, which never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
@@ -150,10 +151,11 @@ fn of_first(planner: &Planner<'_>, name: &String) -> Option<Refusal> {
     (!hosts.is_empty() && !planner.request.on_bridges.contains(name) && !is_filled(planner, name))
         .then(|| {
             Risk::FreshStart.because(format!(
-            "{name} would start empty, although {} has its data. To use that, first run there: {}",
-            joined(hosts),
-            starting(name)
-        ))
+                "{name} would start without data on this host, although {} has its data. To run \
+             {name} on the host with the data, first run on that host: {}",
+                joined(hosts),
+                starting(name)
+            ))
         })
 }
 
@@ -196,8 +198,9 @@ fn of_move(planner: &Planner<'_>, name: &String, step: &Step) -> Vec<Refusal> {
     );
     if !silent.is_empty() {
         found.push(Risk::Failover.because(format!(
-            "{silent} does not answer, and may still run {name}. If that host is only cut off, its own \
-             clients keep writing to its copy until it is back, and then change to this one"
+            "{silent} does not answer, and may still run {name}. If that host is only cut off, \
+             its containers keep writing to the old copy until it reconnects. They then switch to \
+             the copy on this host, which lacks those writes"
         )));
     }
 
@@ -272,8 +275,10 @@ fn of_file(planner: &Planner<'_>, plan: &Plan<'_>, is_failover: bool) -> Option<
         ),
     };
     Some(Risk::OtherFile.because(format!(
-        "{text}. Both would become one project, and use each other's data. To keep them apart, set \
-         another name by `name:` in the file, or by -p. For a new version, update the present hosts first"
+        "{text}. The two would become one project, and use each other's data. If they are \
+         different applications, give this one another name with `name:` in the file, or with \
+         -p. If this file is a new version, first update the hosts that already run the \
+         project"
     )))
 }
 

@@ -10,6 +10,7 @@ use weft_model::text::plain;
 use weft_model::view::View;
 
 use super::ProjectWarning;
+use crate::health::has_rollout;
 use crate::rows::all_rows;
 use crate::state::project_state;
 use crate::volumes::split_volumes;
@@ -22,12 +23,15 @@ pub fn of_view(view: &View) -> Vec<ProjectWarning> {
     let mut warnings = Vec::new();
     for project in projects {
         let state = project_state(view, &project, false);
+        let is_deploying = has_rollout(view, &project);
         let project = plain(project);
         let rows = state.services.iter().map(|row| &row.service);
         let services: BTreeSet<&String> = rows.chain(state.layout.services.keys()).collect();
         for service in services {
             warnings.extend(of_service(&project, service, &state));
-            warnings.extend(ProjectWarning::of_versions(&project, service, &state));
+            if !is_deploying {
+                warnings.extend(ProjectWarning::of_versions(&project, service, &state));
+            }
         }
         warnings.extend(of_volumes(&project, &state));
     }

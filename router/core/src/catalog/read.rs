@@ -8,10 +8,10 @@ use ipnet::Ipv4Net;
 use crate::record::Record;
 use crate::voters::Electorate;
 use weft_model::objects::{
-    Birth, BoundName, ClosedPorts, Confirmation, Endpoint, Grant, Kind, Lineage, ManualName,
-    Network, NetworkExtras, NetworkSettings, NodeInfo, Object, PendingRemoval, Placement,
-    PortReservation, ProjectFile, ProjectHomes, ProjectPart, PublicKey, Rule, Scope, ServiceRecord,
-    Turn, Vote, Voters, default_network, label_key,
+    Birth, BoundName, ClosedPorts, Confirmation, Endpoint, Grant, Instance, Kind, Lineage,
+    ManualName, Network, NetworkExtras, NetworkSettings, NodeInfo, Object, PendingRemoval,
+    Placement, PortReservation, ProjectFile, ProjectHomes, ProjectPart, PublicKey, Rule, Scope,
+    ServiceRecord, Turn, Vote, Voters, default_network, label_key,
 };
 use weft_model::{NetworkName, NodeId, ServiceName};
 
@@ -225,6 +225,13 @@ impl Catalog {
     pub fn turns(&self, nodes: &BTreeSet<NodeId>) -> Vec<(NodeId, Turn)> {
         self.written_by(nodes, Kind::TURN, |object| match object {
             Object::Turn(one) => Some(one),
+            _ => None,
+        })
+    }
+
+    pub fn instances(&self, nodes: &BTreeSet<NodeId>) -> Vec<(NodeId, Instance)> {
+        self.written_by(nodes, Kind::INSTANCE, |object| match object {
+            Object::Instance(one) => Some(one),
             _ => None,
         })
     }

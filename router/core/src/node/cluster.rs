@@ -276,6 +276,7 @@ impl Cluster {
             files: replica.catalog.files(&members),
             placements: replica.catalog.placements(&members),
             turns: replica.catalog.turns(&members),
+            instances: replica.catalog.instances(&members),
             networks: self.occupancy.networks(replica, space),
             rules: replica.catalog.rules(),
             unstored_bindings: Vec::new(),

@@ -13,7 +13,7 @@ use weft_host::error::{ApiError, unexpected};
 use weft_host::external::ended_with;
 use weft_host::rows;
 use weft_host::warning::stack::StackWarning;
-use weft_host::warning::{DaemonWarning, hosts_down};
+use weft_host::warning::{DaemonWarning, hosts_down, of_health};
 use weft_inspect::uplinks;
 use weft_model::NodeId;
 use weft_model::control::{Status, TokenReply, TokenRequest};
@@ -55,8 +55,14 @@ impl Daemon {
 
         let relays = self.publisher().relays().await;
         others.extend(relays.proxy_listeners().warnings(&view));
+        let services = weft_compose::health::of_view(&view);
+        let mut of_services = of_health(&view, &services);
         let of_projects = weft_compose::warning::of_view(&view);
-        others.extend(of_projects.into_iter().map(DaemonWarning::Project));
+        of_services.extend(of_projects.into_iter().map(DaemonWarning::Project));
+        self.patience
+            .lock()
+            .retain_lasting(&mut of_services, Instant::now());
+        others.extend(of_services);
         let ports = self.publisher().publishing().await.table(&view);
         others.extend(weft_host::publish::warnings(&view, &ports));
         others.extend(self.publisher().exception_warnings().await);
@@ -67,7 +73,9 @@ impl Daemon {
         others.extend(self.ended_access(&view));
         others.extend(self.names.warnings(&view));
         others.extend(self.multicast.warnings(&view));
-        others.extend(hosts_down(&view, |host| self.event_log.down_since(host)));
+        others.extend(hosts_down(&view, &services, |host| {
+            self.event_log.down_since(host)
+        }));
         others.extend(uplinks::failed(&self.core.peers().await));
 
         let parts = PartStates {

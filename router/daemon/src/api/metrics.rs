@@ -30,6 +30,7 @@ use weft_host::publish::is_here;
 use weft_host::reconcile::unmatched::UnmatchedRows;
 use weft_host::warning::DaemonWarning;
 use weft_model::control::{DnsCounters, PeerRow, Status};
+use weft_model::health::ServiceHealth;
 use weft_model::objects::{ConnectionReport, Liveness, NetworkRow, ServiceRow};
 use weft_model::ports::PortTable;
 use weft_model::waits::Usage;
@@ -145,6 +146,7 @@ async fn render(daemon: &Daemon) -> Result<String, ApiError> {
 
     let publishing = daemon.publisher().publishing().await;
     let view = daemon.core.current_view()?;
+    of_health(weft, &weft_compose::health::of_view(&view));
     of_published_ports(weft, &publishing.table(&view));
     of_networks(weft, &daemon.networks()?);
 
@@ -271,7 +273,9 @@ fn of_host(registry: &mut Registry, status: &Status) {
         .set(status.endpoints_local as f64);
 
     let warnings = gauges(registry, "warnings", "Warnings of weft status, by code");
-    for warning in &status.warning_details {
+    // `weft_service_state` has a stop on purpose, which is to raise no alert.
+    let all = status.warning_details.iter();
+    for warning in all.filter(|one| one.code != "stopped-on-purpose") {
         warnings
             .get_or_create(&vec![("code", warning.code.clone())])
             .inc();
@@ -401,7 +405,11 @@ fn of_services(registry: &mut Registry, services: &[ServiceRow]) {
         "Backends of a service, by state",
     );
 
-    for service in services {
+    // `weft_service_state` has the virtual IPs of Compose services, by their own names.
+    for service in services
+        .iter()
+        .filter(|one| one.spec.project_vip().is_none())
+    {
         // Present even without backends, so that an alert can match it.
         backends
             .get_or_create(&backend_labels(service, "ready"))
@@ -409,6 +417,53 @@ fn of_services(registry: &mut Registry, services: &[ServiceRow]) {
         for backend in &service.states {
             let labels = backend_labels(service, backend.state.word());
             backends.get_or_create(&labels).inc();
+        }
+    }
+}
+
+fn of_health(registry: &mut Registry, services: &[ServiceHealth]) {
+    let states = gauges(
+        registry,
+        "service_state",
+        "1 for the present state of a service",
+    );
+    let serving = gauges(
+        registry,
+        "service_serving_containers",
+        "Containers that serve",
+    );
+    let stated = gauges(
+        registry,
+        "service_stated_containers",
+        "Containers that are meant to",
+    );
+    let faults = gauges(
+        registry,
+        "container_fault",
+        "1 for a container that does not serve",
+    );
+
+    for service in services {
+        let labels = vec![("service", service.name.clone())];
+        serving
+            .get_or_create(&labels)
+            .inc_by(service.serving as f64);
+        stated.get_or_create(&labels).inc_by(service.stated as f64);
+        let state = [("state", service.state.word().to_owned())];
+        states
+            .get_or_create(&[&labels, &state[..]].concat())
+            .set(1.0);
+
+        for one in service.containers.iter().filter(|one| !one.state.serves()) {
+            let more = [
+                ("container", one.name.clone()),
+                ("node", one.node.to_string()),
+                ("state", one.state.word().to_owned()),
+                ("cause", one.cause.clone()),
+            ];
+            faults
+                .get_or_create(&[&labels, &more[..]].concat())
+                .set(1.0);
         }
     }
 }

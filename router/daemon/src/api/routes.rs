@@ -70,6 +70,9 @@ fn of_host(table: Table) -> Table {
             let own = daemon.status().await?;
             Ok(weft_inspect::hosts::collect(&daemon.core, &view, &own).await)
         })
+        .plain(&routes::HEALTH, |daemon, _| async move {
+            Ok(weft_compose::health::of_view(&*daemon.core.current_view()?))
+        })
         .plain(&routes::READY, |daemon, url| async move {
             Ok(daemon.readiness(url.query.as_deref()).await)
         })
@@ -294,7 +297,10 @@ fn of_diagnosis(table: Table) -> Table {
                 .await
         })
         .plain(&routes::MAP, |daemon, _| async move {
-            daemon.flows().map().await
+            let mut map = daemon.flows().map().await?;
+            let (tracer, view) = (daemon.tracer().await, daemon.core.current_view()?);
+            daemon.map_causes.add(&tracer, &view, &mut map).await;
+            Ok(map)
         })
         .raw(&routes::TOP, top)
         .json(&routes::TAP, |daemon, request| async move {

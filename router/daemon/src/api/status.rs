@@ -34,7 +34,11 @@ pub(super) fn status(view: &View, setup: &Setup, parts: PartStates) -> Status {
     );
     causes.extend(parts.others);
     drop_effects_of_removal(&mut causes);
-    let warning_details: Vec<Warning> = causes.iter().map(to_warning).collect();
+    let mut warning_details: Vec<Warning> = causes
+        .iter()
+        .map(|cause| with_own_names(view, to_warning(cause)))
+        .collect();
+    warning_details.sort_by_key(Warning::urgency);
 
     Status {
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -72,6 +76,25 @@ pub(super) fn status(view: &View, setup: &Setup, parts: PartStates) -> Status {
         warnings: warning_details.iter().map(|w| w.text.clone()).collect(),
         warning_details,
     }
+}
+
+/// Replaces the names that weft has generated for a Compose project. Commands need the cluster's
+/// name of a network, and follow its first mention.
+fn with_own_names(view: &View, mut warning: Warning) -> Warning {
+    if let Some(service) = warning
+        .fields
+        .get("service")
+        .and_then(|name| view.service(name))
+    {
+        let generated = service.spec.name.as_str();
+        warning.text = warning.text.replace(generated, &service.spec.shown_name());
+    }
+    if let Some(network) = warning.fields.get("network")
+        && let Some(shown) = view.compose_name_of(network)
+    {
+        warning.text = warning.text.replacen(network, &shown, 1);
+    }
+    warning
 }
 
 /// Returns what this node still waits for after its start.

@@ -77,7 +77,7 @@ async fn open(engine: &Engine, since: Duration, max_silence: Duration) -> Result
     let filters = json!({
         "type": ["container", "network", "volume", "daemon"],
         "event": [
-            "create", "start", "rename", "kill", "die", "destroy", "connect", "disconnect",
+            "create", "start", "rename", "kill", "die", "stop", "destroy", "connect", "disconnect",
             "health_status", "pause", "unpause", "reload",
         ],
     });

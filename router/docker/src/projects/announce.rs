@@ -11,22 +11,30 @@ use weft_compose::state::{following, present_homes};
 use weft_core::node::Command;
 use weft_core::store::Batch;
 use weft_host::containers::private_names::Listing;
+use weft_host::core_thread::Clock;
 use weft_host::engine::summary::Summary;
 use weft_host::error::ApiError;
 use weft_host::system::process::is_running;
 use weft_model::NodeId;
 use weft_model::compose::{HeldProject, PlanRequest};
-use weft_model::objects::{Announcement, ListRole, Object, Placement, ProjectPart, ServiceState};
+use weft_model::objects::{
+    Announcement, Instance, Level, ListRole, Object, Placement, ProjectPart, Run, ServiceState,
+};
 use weft_model::view::View;
 
+use super::instances::{Facts, without_engine};
 use super::parts::{data_of, names_in_cluster, parts};
 use super::versions::present_version;
 use crate::Driver;
+use crate::state::{State, is_in_cluster};
 
 /// Pause between two passes, so that a burst of changes causes only one more.
 const PASS_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval for checking whether plans have ended or data was deleted.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Limits for the records of single containers. The first one leaves the cluster its way back to
+/// 0.7.0, which has little room for them.
+const MAX_INSTANCES: [usize; 2] = [64, 512];
 
 impl Driver {
     /// Passes the stored names and links on to the name servers.
@@ -40,15 +48,16 @@ impl Driver {
 
     /// Runs for as long as the daemon lives.
     pub(crate) async fn watch_projects(&self) {
-        let mut passes = self.core.passes().also_on(self.private.changes());
+        let passes = self.core.passes().also_on(self.private.changes());
+        let mut passes = passes.also_on(self.containers.servers.subscribe());
         self.core.may_write().await;
 
         loop {
-            let deleted = async {
-                self.state.deletions.notified().await;
+            let news = async {
+                self.state.news.notified().await;
                 Some(())
             };
-            let Some(view) = passes.next_or(deleted).await else {
+            let Some(view) = passes.next_or(news).await else {
                 return;
             };
 
@@ -70,7 +79,8 @@ impl Driver {
             let is_waiting = was_moving
                 || self.is_moving()
                 || self.state.read(|state| state.projects.has_commands())
-                || self.has_removed_services();
+                || self.has_removed_services()
+                || self.has_passing_states();
             if is_waiting {
                 passes.repeat_in(POLL_INTERVAL);
             }
@@ -80,12 +90,9 @@ impl Driver {
     /// Removes the records of services and networks, because the network driver is off.
     pub(crate) async fn retract_projects(&self) {
         self.core.may_write().await;
-        let parts = self
-            .core
-            .view()
-            .map(|view| own_parts(&view))
-            .unwrap_or_default();
-        let present = parts.into_iter().map(Announcement::Project).collect();
+        let present = self.core.view().map(|view| own_records(&view));
+        let mut present = present.unwrap_or_default();
+        present.retain(|one| matches!(one, Announcement::Project(_) | Announcement::Instance(_)));
         if let Err(error) = self.replace(present, Vec::new()).await {
             warn!(error = %error.0, "can't remove this host's records of Compose projects");
         }
@@ -131,9 +138,77 @@ impl Driver {
                     .into_iter()
                     .map(Announcement::Turn),
             );
+
+            let instances = self.instances(&view, state, &records, containers.as_deref());
+            records.extend(instances.into_iter().map(Announcement::Instance));
             records
         });
         self.replace(own_records(&view), wanted).await
+    }
+
+    /// `records` are this host's other ones.
+    fn instances(
+        &self,
+        view: &View,
+        state: &State,
+        records: &[Announcement],
+        containers: Option<&[Arc<Summary>]>,
+    ) -> Vec<Instance> {
+        let before: Vec<Instance> = own(view, &view.instances).collect();
+        let now = Clock::wall().0 / 1_000_000;
+        let Some(containers) = containers else {
+            return without_engine(before, now);
+        };
+
+        let is_enabled = |one: &Placement| {
+            let held = state.projects.held().get(&one.project);
+            held.is_some_and(|held| held.names.contains(&one.service))
+        };
+        let listed = records.iter().filter_map(|record| match record {
+            Announcement::Placement(one) if one.role == ListRole::Listed && is_enabled(one) => {
+                let count = one.count.map(|count| count.containers);
+                Some(((one.project.clone(), one.service.clone()), count))
+            }
+            _ => None,
+        });
+
+        let mut addresses: BTreeMap<String, Vec<_>> = BTreeMap::new();
+        for attachment in self.containers.attachments().all() {
+            if let Some(id) = self.containers.engine_id(attachment.attached.id) {
+                addresses
+                    .entry(id)
+                    .or_default()
+                    .push(attachment.attached.ip);
+            }
+        }
+
+        let planned = state.projects.plans().flat_map(|plan| {
+            let names = plan.services.iter();
+            names.map(|name| (plan.project.clone(), name.clone()))
+        });
+        let facts = Facts {
+            before: &before,
+            lives: &state.lives,
+            servers: &self.containers.servers.borrow(),
+            addresses,
+            listed: listed.collect(),
+            planned: planned.collect(),
+            now,
+        };
+        let all = containers.iter().map(|one| &**one);
+        let all = all.filter(|one| is_in_cluster(one, state.projects.held()));
+        facts.instances(
+            all,
+            MAX_INSTANCES[usize::from(view.level > Level::PREVIOUS)],
+        )
+    }
+
+    /// Whether the state of a container ends with time.
+    fn has_passing_states(&self) -> bool {
+        self.core.view().is_some_and(|view| {
+            own(&view, &view.instances)
+                .any(|one| matches!(one.run, Run::Stopping | Run::Crashing(_)))
+        })
     }
 
     /// Stores which services have data here, so that no other host starts an empty copy after
@@ -248,6 +323,7 @@ fn own_records(view: &View) -> Vec<Announcement> {
         .chain(placements)
         .chain(parts)
         .chain(turns)
+        .chain(own(view, &view.instances).map(Announcement::Instance))
         .collect()
 }
 

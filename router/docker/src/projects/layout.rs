@@ -8,7 +8,7 @@ use weft_compose::state::project_state;
 use weft_core::node::Command;
 use weft_host::error::ApiError;
 use weft_model::compose::{Statement, VacateRequest};
-use weft_model::objects::{Announcement, Placement, ProjectFile, ServiceDefinition};
+use weft_model::objects::{Announcement, Placement, ProjectFile, Run, ServiceDefinition};
 
 use super::announce::own;
 use crate::Driver;
@@ -71,7 +71,25 @@ impl Driver {
         if request.with_data && request.services.is_empty() && kept.is_empty() {
             self.store_file(&request.project, &[]).await?;
         }
+        self.forget_removed(&request.project, is_meant).await?;
         Ok(kept)
+    }
+
+    /// The user does not miss these containers, even if the layout keeps this host for their data.
+    async fn forget_removed(
+        &self,
+        project: &str,
+        is_meant: impl Fn(&str) -> bool,
+    ) -> Result<(), ApiError> {
+        let _one_at_a_time = self.state.announcing.lock().await;
+        let view = self.core.current_view()?;
+        let removed = own(&view, &view.instances).filter(|one| {
+            one.project == project
+                && is_meant(&one.service)
+                && matches!(one.run, Run::Removed | Run::Missing)
+        });
+        self.replace(removed.map(Announcement::Instance).collect(), Vec::new())
+            .await
     }
 
     pub(super) async fn leave_layout(

@@ -172,6 +172,7 @@ mod tests {
             project: "shop".to_owned(),
             services: planned.iter().map(|name| (*name).to_owned()).collect(),
             pid: 1,
+            is_rollout: false,
         };
         let parts = parts(&containers, &held.collect(), [&plan].into_iter());
         let services = parts.into_iter().flat_map(|part| part.services);

@@ -104,6 +104,9 @@ impl Projects {
             let text = format!("{MAX_PLANS} other commands of weft compose run; end some");
             return Err(ApiError::conflict(text));
         }
+        if plan.is_rollout {
+            self.raise_flag(&Turn::of_rollout(&plan.project), plan.pid)?;
+        }
         self.plans.insert((plan.project.clone(), plan.pid), plan);
         Ok(())
     }

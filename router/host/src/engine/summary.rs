@@ -45,12 +45,29 @@ pub struct Summary {
     pub is_temporary: bool,
     /// It has exited, and the engine will start it again.
     pub is_restarting: bool,
+    pub ending: Ending,
     /// It runs in one of weft's networks, but weft has no endpoint for it, as after `weft reset`.
     pub lacks_endpoint: bool,
     /// As the image or the user has written it. Empty for `SIGTERM`.
     pub stop_signal: String,
     /// Time from that signal until the engine kills the container.
     pub stop_timeout: Duration,
+}
+
+/// The engine's facts about a container's last end, and its restart policy.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Ending {
+    /// Seconds since 1970. `None` if it has never ended.
+    pub time: Option<u64>,
+    /// The kernel has killed one of its processes for lack of memory.
+    pub lacked_memory: bool,
+    /// The last start has failed.
+    pub has_error: bool,
+    /// Restarts by the policy since a user last started it.
+    pub restarts: u32,
+    pub has_policy: bool,
+    /// The policy restarts it after any end, unless a user has stopped it.
+    pub always_restarts: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -228,6 +245,7 @@ impl Summary {
             sockets: Vec::new(),
             is_temporary: false,
             is_restarting: false,
+            ending: Ending::default(),
             lacks_endpoint: false,
             stop_signal: String::new(),
             stop_timeout: Duration::ZERO,

@@ -9,7 +9,7 @@ mod redirects;
 mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -42,6 +42,9 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_PER_REPLICA: Duration = Duration::from_millis(50);
 const SHORTEST_REPLICA_PAUSE: Duration = Duration::from_millis(250);
 
+/// Most servers listen after this time. A container without replicas is not reported before.
+const USUAL_START: Duration = Duration::from_secs(2);
+
 /// The sockets of a container.
 struct Reading {
     sockets: Vec<SocketAddr>,
@@ -53,15 +56,15 @@ struct Reading {
 
 impl Reading {
     /// Reads the calling thread's namespace. Listing connections takes milliseconds, so that is
-    /// done only if some are waiting at a `watched` port.
-    fn here(ip6: Ipv6Addr, watched: &BTreeSet<u16>) -> Self {
+    /// done only if some are waiting.
+    fn here(ip6: Ipv6Addr) -> Self {
         let listeners = weft_kernel::tcp_listeners_here();
         let sockets = match &listeners {
             Ok(listeners) => listeners.iter().map(|one| one.at).collect(),
             Err(_) => listening(Proto::Tcp),
         };
         let listeners = listeners.unwrap_or_default();
-        let is_queued = |one: &Listener| one.waiting > 0 && watched.contains(&one.at.port());
+        let is_queued = |one: &Listener| one.waiting > 0 && !one.at.ip().is_loopback();
         let unfinished = match listeners.iter().any(is_queued) {
             true => weft_kernel::tcp_unfinished_here().unwrap_or_default(),
             false => Vec::new(),
@@ -83,11 +86,13 @@ struct Check {
     pause: Duration,
     /// Ports with a server on IPv4 only, as of the last check.
     ipv4_only: BTreeSet<u16>,
-    /// `None` for a container without replicas.
+    /// `None` for a container without services and published ports.
     watch: Option<Watch>,
     /// The report in the last view.
     reported: Listeners,
     has_listened: bool,
+    /// Other containers could reach one of its ports.
+    is_server: bool,
     closed_since: Option<Instant>,
     history: History,
     redirects: Redirects,
@@ -156,11 +161,23 @@ impl Checker {
             let found = self.checks.iter().filter(|(_, c)| !c.ipv4_only.is_empty());
             let found = found.map(|(id, check)| (*id, check.ipv4_only.clone()));
             publish(&self.services.containers, found.collect());
+            self.publish_servers();
 
             if let Some(next) = self.checks.values().map(|check| check.next).min() {
                 passes.repeat_at(next);
             }
         }
+    }
+
+    fn publish_servers(&self) {
+        let containers = &self.services.containers;
+        let servers = self.checks.iter().filter(|(_, check)| check.is_server);
+        let ids = servers
+            .filter_map(|(id, _)| containers.engine_id(*id))
+            .collect();
+        containers
+            .servers
+            .send_if_modified(|known| std::mem::replace(known, ids) != *known);
     }
 
     async fn check_due(
@@ -176,7 +193,8 @@ impl Checker {
             attachments.all().filter_map(number).collect()
         };
         let pauses = pauses(namespaces.len());
-        let replicas = u32::try_from(watches.len()).unwrap_or(u32::MAX);
+        let replicas = watches.values().filter(|watch| watch.has_replicas).count();
+        let replicas = u32::try_from(replicas).unwrap_or(u32::MAX);
         let replica_pause =
             (PAUSE_PER_REPLICA * replicas).clamp(SHORTEST_REPLICA_PAUSE, pauses.max);
         let now = Instant::now();
@@ -185,7 +203,10 @@ impl Checker {
         for endpoint in view.own_endpoints().filter(|e| e.is_workload()) {
             let netns = namespaces.get(&endpoint.id).copied();
             let known = before.remove(&endpoint.id).filter(|c| c.netns == netns);
-            let mut check = known.unwrap_or_else(|| Check::new(netns, now + first_pause));
+            let mut check = known.unwrap_or_else(|| Check {
+                has_listened: matches!(endpoint.health().listeners, Listeners::Closed(_)),
+                ..Check::new(netns, now + first_pause)
+            });
 
             let watch = watches.get(&endpoint.id);
             let reported = &endpoint.health().listeners;
@@ -195,7 +216,7 @@ impl Checker {
                 check.watch = watch.cloned();
                 check.reported = reported.clone();
                 self.check(view, endpoint, &mut check).await;
-                let has_ports = watch.is_some_and(|watch| !watch.ports.is_empty());
+                let has_ports = watch.is_some_and(|one| one.has_replicas && !one.ports.is_empty());
                 let max = if has_ports { replica_pause } else { pauses.max };
                 check.schedule(now, Backoff { max, ..pauses }, has_news);
             }
@@ -211,13 +232,7 @@ impl Checker {
         let Some(netns) = self.services.containers.namespace_of(id) else {
             return;
         };
-        let watched = check
-            .watch
-            .iter()
-            .flat_map(|watch| &watch.ports)
-            .copied()
-            .collect();
-        let read = move || Ok(Reading::here(ip6, &watched));
+        let read = move || Ok(Reading::here(ip6));
         let Ok(reading) = run_in_netns(&self.worker, &Arc::new(netns), read).await else {
             return;
         };
@@ -240,49 +255,44 @@ impl Checker {
             self.report(id, Command::SetStalled { id, ports });
         }
 
-        let listeners = match &check.watch {
-            Some(watch) => {
-                let mut open =
-                    watch.open_ports(sockets, reachable_ports(sockets, endpoint, &view.plan));
-                open.extend(
-                    check
-                        .redirects
-                        .among(&watch.ports - &open, ip, sockets)
-                        .await,
-                );
-                let open = check.history.bridge_gaps(open, Instant::now());
-                check.has_listened |=
-                    !open.is_empty() || matches!(check.reported, Listeners::Closed(_));
-                watch.judge(&open, check.has_listened)
-            }
+        let reachable = reachable_ports(sockets, endpoint, &view.plan);
+        check.is_server |= !reachable.is_empty();
+        let listeners = match check.watch.clone() {
+            Some(watch) => check.judge(&watch, ip, sockets, reachable).await,
             // Docker's driver has marked a replica whose names are still unknown.
             None if !endpoint.is_described() && self.is_of_docker(id) => return,
             None => Listeners::Open,
         };
         let closed_since = check.closed_since.unwrap_or_else(Instant::now);
         check.closed_since = (listeners != Listeners::Open).then_some(closed_since);
+        let is_early = !check.has_replicas() && closed_since.elapsed() < USUAL_START;
+        if is_early && check.reported == Listeners::Open {
+            return;
+        }
         if listeners != check.reported {
             self.report(id, Command::SetListeners { id, listeners });
         }
     }
 
     fn stalled(&self, id: EndpointId, check: &mut Check, reading: &Reading) -> BTreeSet<u16> {
-        let Some(watch) = &check.watch else {
-            check.history = History::default();
-            return BTreeSet::new();
-        };
-
         let Reading {
             listeners,
             unfinished,
             ..
         } = reading;
-        let stalled = check
-            .history
-            .stalled(watch, listeners, unfinished, Instant::now());
+        let mut stalled = check.history.stalled(listeners, unfinished, Instant::now());
+        // A port that no service uses must not cost a replica its clients.
+        if let Some(watch) = check
+            .watch
+            .as_ref()
+            .filter(|watch| watch.has_replicas && !watch.ports.is_empty())
+        {
+            stalled.retain(|port| watch.ports.contains(port));
+        }
         let details = self.services.containers.attachments().details(&id);
         let is_paused = details.is_some_and(|details| details.is_paused);
-        let ports = if is_paused { &watch.ports } else { &stalled };
+        let paused = check.watch.as_ref().filter(|_| is_paused);
+        let ports = paused.map_or(&stalled, |watch| &watch.ports);
         ports.iter().copied().take(Listeners::MAX_CLOSED).collect()
     }
 
@@ -312,19 +322,47 @@ impl Check {
             watch: None,
             reported: Listeners::Open,
             has_listened: false,
+            is_server: false,
             closed_since: None,
             history: History::default(),
             redirects: Redirects::default(),
         }
     }
 
+    fn has_replicas(&self) -> bool {
+        self.watch.as_ref().is_some_and(|watch| watch.has_replicas)
+    }
+
+    async fn judge(
+        &mut self,
+        watch: &Watch,
+        ip: Ipv4Addr,
+        sockets: &[SocketAddr],
+        reachable: BTreeSet<u16>,
+    ) -> Listeners {
+        let mut open = watch.open_ports(sockets, reachable);
+        open.extend(
+            self.redirects
+                .among(&watch.ports - &open, ip, sockets)
+                .await,
+        );
+        let open = self.history.bridge_gaps(open, Instant::now());
+        // Some databases listen on loopback while they start, and their replicas must get no clients.
+        let is_misplaced =
+            !watch.has_replicas && sockets.iter().any(|at| watch.ports.contains(&at.port()));
+        self.has_listened |= !open.is_empty();
+        watch.judge(&open, self.has_listened || is_misplaced)
+    }
+
     /// Sets the time of the next check. After news, the server may be about to change.
     fn schedule(&mut self, now: Instant, pauses: Backoff, had_news: bool) {
+        let shortest = match self.has_replicas() {
+            true => SHORTEST_PAUSE,
+            false => 2 * FIRST_PAUSE,
+        };
         self.pause = match self.closed_since {
-            Some(since) => {
-                (now.saturating_duration_since(since) / 10).clamp(SHORTEST_PAUSE, pauses.max)
-            }
-            None if self.history.has_queue() => SHORTEST_REPLICA_PAUSE,
+            Some(since) => (now.saturating_duration_since(since) / 10).clamp(shortest, pauses.max),
+            None if self.history.has_queue() => SHORTEST_REPLICA_PAUSE.max(shortest),
             None if had_news => FIRST_PAUSE.min(pauses.max),
             None => pauses.after(self.pause),
         };

@@ -50,11 +50,12 @@ impl Classified for DaemonWarning {
             | Self::NameUnresolved { .. }
             | Self::RelaysFull { port: None, .. }
             | Self::UdpClientsFull { port: None, .. } => Class::WARNING,
-            Self::NodeDrained | Self::AccessEnded(_) => Class::NOTE,
+            Self::NodeDrained { .. } | Self::AccessEnded(_) => Class::NOTE,
             Self::PortException { ports, .. } => Class::WARNING.about(SubjectKind::Port, ports),
             Self::Policy(warning) => warning.class(),
             Self::Stack(warning) => warning.class(),
             Self::Project(warning) => warning.class(),
+            Self::Health(warning) => warning.class(),
             Self::Wait(warning) => warning.class(),
             Self::Kernel(warning) => warning.class(),
             Self::Cluster(warning) => warning.class(),
@@ -64,7 +65,7 @@ impl Classified for DaemonWarning {
     fn remedy(&self) -> Option<ShellCommand> {
         match self {
             Self::AddressesBlocked { name, .. } => Some(command!("weft node rm {} --force", name)),
-            Self::NodeDrained => Some(command!("weft node drain --undo")),
+            Self::NodeDrained { .. } => Some(command!("weft node drain --undo")),
             Self::NameShared { .. } => Some(command!("weft up --name NAME")),
             Self::AttachmentUnreadable { endpoint } => Some(command!("weft detach {}", endpoint)),
             Self::StateDeleted { .. } => Some(ShellCommand::new(SAVE_NODE, &[])),

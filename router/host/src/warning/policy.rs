@@ -150,9 +150,9 @@ impl fmt::Display for PolicyWarning {
             ),
             Self::PolicyBypassed { container, network } => write!(
                 f,
-                "container {container} reaches the outside through another of its networks, which \
-                 bypasses the policy of network \
-                 {network}; disconnect it from that network, or make that network internal"
+                "container {container} bypasses the policy of network {network}, because it reaches \
+                 the outside through a second network. Disconnect the container from the second \
+                 network, or make the second network internal"
             ),
             Self::LookupsUnrestricted { container, why } => write!(
                 f,

@@ -9,7 +9,7 @@ use weft_kernel::Part;
 use weft_model::control::{PeerRow, Warning};
 use weft_model::objects::{CheckResult, Condition, Endpoint, Liveness, Service};
 use weft_model::view::{View, changed_services, node_name};
-use weft_model::{EndpointId, Label, NodeId, ServiceName};
+use weft_model::{EndpointId, Label, NodeId};
 
 use super::kind::EventKind;
 
@@ -27,7 +27,7 @@ pub(super) struct Snapshot {
     nameless: BTreeMap<EndpointId, Instant>,
     /// State of each service's containers: of those with a health check, and of all while one is
     /// drained or stalled, and in one snapshot after that.
-    backends: BTreeMap<(ServiceName, EndpointId), CheckResult>,
+    backends: BTreeMap<(String, EndpointId), CheckResult>,
     has_withdrawn: bool,
     services: Vec<Arc<Service>>,
     warnings: Vec<Warning>,
@@ -99,7 +99,7 @@ impl Snapshot {
             let selected = view.selected(service).into_iter();
             selected.map(move |e| {
                 let result = view.health_of(service, e).result;
-                ((service.spec.name.clone(), e.id), result)
+                ((service.spec.shown_name(), e.id), result)
             })
         });
 
@@ -153,10 +153,10 @@ impl Snapshot {
         (all, self.warnings_not_in(before).cloned().collect())
     }
 
-    fn warnings_not_in(&self, other: &Self) -> impl Iterator<Item = &Warning> {
-        self.warnings
-            .iter()
-            .filter(|warning| !other.warnings.iter().any(|known| is_same(known, warning)))
+    fn warnings_not_in<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Warning> {
+        let known: BTreeSet<_> = other.warnings.iter().map(identity).collect();
+        let all = self.warnings.iter();
+        all.filter(move |warning| !known.contains(&identity(warning)))
     }
 
     fn own_containers_not_in(&self, other: &Self) -> impl Iterator<Item = Container> {
@@ -254,7 +254,7 @@ impl Snapshot {
     fn compare_services(&self, before: &Self, all: &mut Vec<EventKind>) {
         let changed = changed_services(&before.services, &self.services);
         all.extend(changed.into_iter().filter_map(|(old, new)| {
-            let service = old.or(new)?.spec.name.to_string();
+            let service = old.or(new)?.spec.shown_name();
             Some(match (old, new) {
                 (None, _) => EventKind::ServiceCreated { service },
                 (_, None) => EventKind::ServiceRemoved { service },
@@ -275,7 +275,7 @@ impl Snapshot {
                 continue;
             }
 
-            let service = service.to_string();
+            let service = service.clone();
             let backend = container.name.clone();
             let host = container.host.clone();
             all.extend(match new.condition {
@@ -301,10 +301,11 @@ impl Snapshot {
     }
 }
 
-/// Whether two warnings are the same, ignoring their texts, which may contain changing numbers.
-fn is_same(one: &Warning, other: &Warning) -> bool {
+/// Tells warnings apart without their texts, which may contain changing numbers.
+fn identity(warning: &Warning) -> impl Ord {
     let subjects = [
         "node_name",
+        "project",
         "service",
         "network",
         "net",
@@ -314,10 +315,10 @@ fn is_same(one: &Warning, other: &Warning) -> bool {
         "rule",
         "container",
     ];
-    one.code == other.code
-        && subjects
-            .iter()
-            .all(|field| one.fields.get(*field) == other.fields.get(*field))
+    (
+        &warning.code,
+        subjects.map(|field| warning.fields.get(field)),
+    )
 }
 
 fn peer_path(row: &PeerRow) -> PeerPath {

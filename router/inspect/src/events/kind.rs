@@ -184,7 +184,7 @@ impl fmt::Display for EventKind {
                 host,
             } => write!(
                 f,
-                "{backend} on {host} is being drained: service {service} sends it no new \
+                "{backend} on {host} is ending or drained: service {service} sends it no new \
                  connections"
             ),
             EventKind::ServiceCreated { service } => write!(f, "service {service} was created"),

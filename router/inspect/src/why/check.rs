@@ -510,7 +510,12 @@ impl End {
     ) -> String {
         let port = port_text(traffic).unwrap_or_default();
         match (others, through) {
-            ([other], Some((service, service_port))) => {
+            ([other], Some((service, service_port)))
+                if self
+                    .view
+                    .service(service.as_str())
+                    .is_some_and(|one| one.is_created()) =>
+            {
                 let udp = if port.ends_with("/udp") { "/udp" } else { "" };
                 command!(
                     "weft service update {} --port {}:{}{}",

@@ -28,6 +28,15 @@ pub(crate) enum Fault {
         name: String,
         project: String,
     },
+    /// Its host reports that the container has ended or fails.
+    ContainerDown {
+        service: String,
+        /// No other container of the service serves.
+        is_last: bool,
+        cause: String,
+        #[serde(skip)]
+        repair: Option<String>,
+    },
     /// A name that was bound with `weft dns add` has the address of no endpoint.
     StaleRecord {
         name: String,
@@ -358,9 +367,9 @@ impl Fault {
             | Fault::WayLost { repair, .. }
             | Fault::NoListener { repair, .. }
             | Fault::ContainerFirewall { repair, .. } => Some(repair.clone()),
-            Fault::NotAttached { repair, .. } | Fault::OtherResolver { repair, .. } => {
-                repair.clone()
-            }
+            Fault::NotAttached { repair, .. }
+            | Fault::OtherResolver { repair, .. }
+            | Fault::ContainerDown { repair, .. } => repair.clone(),
             Fault::NoBackendReady { service, .. } => {
                 Some(command!("weft service inspect {}", service).to_string())
             }
@@ -515,6 +524,13 @@ impl fmt::Display for Fault {
                 "{name} belongs to the sender's Compose project {project}, which has no running \
                  container of this name on weft"
             ),
+            Fault::ContainerDown {
+                service,
+                is_last: true,
+                cause,
+                ..
+            } => write!(f, "{cause}, and no other container of {service} serves"),
+            Fault::ContainerDown { cause, .. } => f.write_str(cause),
             Fault::StaleRecord { name, address } => write!(
                 f,
                 "{name} was bound to {address} with weft dns add, but no endpoint has this address"

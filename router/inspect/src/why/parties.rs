@@ -201,7 +201,10 @@ fn to_service(
     let vip = resolved(view, service.vip, &backends);
     Receiver {
         name,
-        ..Receiver::at(vip, format!("service {} at {vip}", service.spec.name))
+        ..Receiver::at(
+            vip,
+            format!("service {} at {vip}", service.spec.shown_name()),
+        )
     }
 }
 
@@ -319,7 +322,7 @@ pub(super) fn address_in_words(view: &View, address: IpAddr) -> String {
         return in_words(view, endpoint);
     }
     if let Some(service) = service_at(view, address) {
-        return format!("service {} at {address}", service.spec.name);
+        return format!("service {} at {address}", service.spec.shown_name());
     }
     match host_at(view, address) {
         Some(host) => format!("host {} at {address}", host.name),
@@ -337,7 +340,7 @@ pub(super) fn is_qualified(name: &str) -> bool {
 }
 
 /// Removes the cluster's domain from a name.
-fn short(input: &str) -> &str {
+pub(super) fn short(input: &str) -> &str {
     let input = input.trim_end_matches('.');
     let input = input.strip_suffix(".weft.internal").unwrap_or(input);
     input.strip_suffix(".node").unwrap_or(input)

@@ -70,6 +70,7 @@ impl Kind {
     pub const PROJECT_FILE: Kind = Kind(139);
     pub const PLACEMENT: Kind = Kind(140);
     pub const TURN: Kind = Kind(141);
+    pub const INSTANCE: Kind = Kind(142);
 
     /// Which record of this kind counts. It follows from the number, so that it is known for
     /// unknown kinds as well.

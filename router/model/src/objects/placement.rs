@@ -87,6 +87,15 @@ pub struct Turn {
 }
 
 impl Turn {
+    /// Returns the flag of a command that deploys a project. Nobody waits for it, because no service
+    /// can have its name.
+    pub fn of_rollout(project: &str) -> Self {
+        Self {
+            project: project.to_owned(),
+            service: Some("*".to_owned()),
+        }
+    }
+
     pub(super) fn key(&self) -> Vec<u8> {
         let service = self.service.as_deref().unwrap_or_default();
         hashed(&format!("{}/{service}", self.project))
@@ -94,7 +103,7 @@ impl Turn {
 }
 
 /// Names may be longer than a key.
-fn hashed(name: &str) -> Vec<u8> {
+pub(super) fn hashed(name: &str) -> Vec<u8> {
     sha256(name.as_bytes())[..12].to_vec()
 }
 

@@ -104,7 +104,7 @@ fn unreachable(endpoint: &Endpoint) -> Option<HealthState> {
     endpoint.target_state().failure.as_deref().map(failing)
 }
 
-fn not_listening(listeners: &Listeners, port: u16) -> HealthState {
+pub(super) fn not_listening(listeners: &Listeners, port: u16) -> HealthState {
     let condition = match listeners {
         Listeners::Starting => Condition::Starting,
         _ => Condition::Failing,
@@ -124,7 +124,7 @@ fn stalled_port(service: &Service, endpoint: &Endpoint) -> Option<u16> {
     stalled.find(|port| service.single_tcp_targets().any(|target| target == *port))
 }
 
-fn failing(why: &str) -> HealthState {
+pub(super) fn failing(why: &str) -> HealthState {
     HealthState {
         result: CheckResult::failing(why),
         since: None,
@@ -290,7 +290,7 @@ impl View {
     }
 
     /// Whether a backend listens on none of the service's ports.
-    fn is_closed(&self, service: &Service, endpoint: &Endpoint) -> bool {
+    pub(super) fn is_closed(&self, service: &Service, endpoint: &Endpoint) -> bool {
         if endpoint.health().listeners == Listeners::Open {
             return false;
         }
@@ -299,50 +299,8 @@ impl View {
         ports.all(|ports| self.is_closed_at(endpoint, BackendPort::of(ports)))
     }
 
-    /// Returns the state of a backend, with the gravest reason against it.
-    pub fn health_of(&self, service: &Service, endpoint: &Endpoint) -> HealthState {
-        if self.is_draining(endpoint) {
-            return HealthState {
-                since: endpoint.health().withdrawn_since(),
-                ..HealthState::just(Condition::Draining)
-            };
-        }
-
-        let checked = self.checked(service, endpoint);
-        // An engine gives no reason for a paused container.
-        if (checked.is_ready() || checked.result.why.is_none())
-            && let Some(port) = stalled_port(service, endpoint)
-        {
-            return failing(&format!(
-                "it does not accept its connections at port {port}"
-            ));
-        }
-        if !checked.is_ready() {
-            return checked;
-        }
-
-        let listeners = &endpoint.health().listeners;
-        let mut targets = service.single_tcp_targets();
-        if let Some(port) = targets.find(|port| listeners.lacks(*port)) {
-            return not_listening(listeners, port);
-        }
-        let own = self.unchecked_health(service, endpoint);
-        if !own.is_ready() {
-            return own;
-        }
-
-        let has_ipv4 = |e: &&Endpoint| !e.health().ipv6_only;
-        let is_passed_over = !has_ipv4(&endpoint)
-            && service.has_port_of(Proto::Tcp)
-            && self.selected(service).iter().any(has_ipv4);
-        match is_passed_over {
-            true => failing("it listens only on IPv6"),
-            false => checked,
-        }
-    }
-
     /// Returns the state that a backend has by itself, if the service does not judge it.
-    fn unchecked_health(&self, service: &Service, endpoint: &Endpoint) -> HealthState {
+    pub(super) fn unchecked_health(&self, service: &Service, endpoint: &Endpoint) -> HealthState {
         if service.spec.health.is_some() {
             HealthState::just(Condition::Ready)
         } else {
@@ -357,7 +315,7 @@ impl View {
 
     /// Result of the service's health check, also for a draining backend. A backend is ready if
     /// there is no check, or if its host doesn't support checks.
-    fn checked(&self, service: &Service, endpoint: &Endpoint) -> HealthState {
+    pub(super) fn checked(&self, service: &Service, endpoint: &Endpoint) -> HealthState {
         if let Some(state) = unreachable(endpoint) {
             return state;
         }
@@ -373,7 +331,7 @@ impl View {
     }
 
     /// Result of the container's label `weft.check`, or else of its engine's health check.
-    fn own_health(&self, endpoint: &Endpoint) -> HealthState {
+    pub(super) fn own_health(&self, endpoint: &Endpoint) -> HealthState {
         if let Some(state) = unreachable(endpoint) {
             return state;
         }

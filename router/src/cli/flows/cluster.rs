@@ -122,6 +122,12 @@ fn text(map: &Map) -> String {
                 .iter()
                 .map(|allow| format!("to allow {ends}: {allow}")),
         );
+        notes.extend(
+            arrow
+                .cause
+                .iter()
+                .map(|cause| format!("{ends} fails: {cause}")),
+        );
         if arrow.state <= ArrowState::Failing && arrow.allow.is_empty() {
             notes.extend(
                 arrow
@@ -154,6 +160,7 @@ fn figures(arrow: &Arrow) -> [String; 7] {
             format!("some failed ({})", arrow.attempts)
         }
         ArrowState::Allowed => String::new(),
+        ArrowState::Ended => "ended".to_owned(),
     };
     [
         format!("{}/{}", arrow.port, arrow.proto),

@@ -19,15 +19,17 @@ const GAP: Duration = Duration::from_millis(600);
 /// The reasons for watching a replica's listeners. They are read at once if any of them changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Watch {
-    /// Single TCP ports that the services of several replicas lead to.
+    /// Single TCP ports that its services lead to.
     pub(super) ports: BTreeSet<u16>,
+    /// Another backend could take its clients. Otherwise the reports serve only for diagnosis.
+    pub(super) has_replicas: bool,
     /// Ports that the daemon forwards to loopback, after a PROXY protocol header.
     proxied: BTreeSet<u16>,
     /// One of these services has no other replica that takes connections.
     is_needed: bool,
 }
 
-/// Returns this host's containers that share a TCP service with another backend.
+/// Returns this host's containers that are backends of a TCP service.
 pub(super) fn watches(view: &View) -> BTreeMap<EndpointId, Watch> {
     let mut watches: BTreeMap<EndpointId, Watch> = BTreeMap::new();
     if !view.own_endpoints().any(Endpoint::is_workload) {
@@ -37,13 +39,10 @@ pub(super) fn watches(view: &View) -> BTreeMap<EndpointId, Watch> {
     let serves = |e: &Endpoint| !view.is_draining(e) && e.health().listeners == Listeners::Open;
     for service in view.balanced().filter(|s| s.has_port_of(Proto::Tcp)) {
         let backends = view.selected(service);
-        if backends.len() < 2 {
-            continue;
-        }
-
         for own in backends.iter().filter(|e| e.node == view.me) {
             let watch = watches.entry(own.id).or_default();
             watch.ports.extend(service.single_tcp_targets());
+            watch.has_replicas |= backends.len() > 1;
             if service.has_proxy_protocol() {
                 watch.proxied.extend(service.single_tcp_targets());
             }
@@ -119,17 +118,16 @@ impl History {
         self.open.keys().copied().collect()
     }
 
-    /// Returns the watched ports at which the program has stopped accepting.
+    /// Returns the ports at which the program has stopped accepting.
     pub(super) fn stalled(
         &mut self,
-        watch: &Watch,
         listeners: &[Listener],
         sockets: &[Unfinished],
         now: Instant,
     ) -> BTreeSet<u16> {
         let mut readings: BTreeMap<u16, QueueReading> = BTreeMap::new();
         for listener in listeners {
-            if listener.waiting > 0 && watch.ports.contains(&listener.at.port()) {
+            if listener.waiting > 0 && !listener.at.ip().is_loopback() {
                 let reading = readings.entry(listener.at.port()).or_default();
                 reading.length += listener.waiting;
                 reading.is_full |= listener.is_full;

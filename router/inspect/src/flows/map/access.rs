@@ -190,7 +190,8 @@ impl Connection<'_> {
                 let name = &service.spec.name;
                 let backends = view.selected(service).into_iter();
                 let named = backends.filter(|backend| backend.names.contains(name));
-                (named.count() == boxes.namesakes(name)).then(|| name.to_string())
+                let is_unique = named.count() == boxes.namesakes(name);
+                (is_unique && service.spec.project_vip().is_none()).then(|| name.to_string())
             }
             Destination::Published(..) | Destination::Host(_) | Destination::Outside => None,
         };
@@ -207,9 +208,11 @@ impl Connection<'_> {
         let pair = &self.row.pair;
         let address = |ip: IpAddr| SocketAddr::new(ip, pair.port);
         match self.destination {
-            Destination::Service(service, _) => {
-                Some(format!("service {}:{}", service.spec.name, pair.port))
-            }
+            Destination::Service(service, _) => Some(format!(
+                "service {}:{}",
+                service.spec.shown_name(),
+                pair.port
+            )),
             Destination::Published(..) => Some(format!("published port {}", pair.port)),
             Destination::Endpoint(server) if pair.end == End::ServerOfOutside => Some(format!(
                 "published port {}",

@@ -10,18 +10,17 @@ use std::net::{IpAddr, SocketAddr};
 use weft_host::address_owner::host_endpoint;
 use weft_model::objects::Endpoint;
 use weft_model::view::{View, node_name};
-use weft_model::{NodeId, Proto};
+use weft_model::{EndpointId, NodeId, Proto};
 
 use super::access::{Access, Connection};
 use super::boxes::{BoxId, Boxes, backends};
-use super::data::{Arrow, ArrowState, BoxKind, Map, UNSEEN};
+use super::data::{Arrow, ArrowState, BoxKind, Map, MapBox, Replica, UNSEEN};
 use super::destination::{Destination, Destinations};
 use super::report::{End, Figures, Pair, Report, Row};
+use crate::own_names::with_own_names;
 
 /// Limit for the lists of examples in an arrow. Its commands must be complete.
 const MAX_TEXTS: usize = 8;
-/// Name of the box for addresses that no container has any more.
-const ENDED: &str = "ended containers";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct ArrowId {
@@ -82,7 +81,10 @@ pub(super) fn build(
         }
     }
 
-    let mut arrows: Vec<Arrow> = builder.sums.into_values().map(Sum::finish).collect();
+    let sums = builder.sums.into_iter();
+    let mut arrows: Vec<Arrow> = sums
+        .map(|(id, sum)| sum.finish(builder.boxes.get(id.to)))
+        .collect();
     arrows
         .sort_by(|a, b| (&a.from, &a.to, a.port, a.proto).cmp(&(&b.from, &b.to, b.port, b.proto)));
     let mut missing = incomplete(view, reports);
@@ -193,7 +195,7 @@ impl<'a> Builder<'a> {
             Destination::Endpoint(server) => (boxes.of(server), pair.port),
             Destination::Host(host) => (boxes.named(BoxKind::Host, host.name.as_str()), pair.port),
             Destination::Outside => (boxes.named(BoxKind::Servers, "outside servers"), pair.port),
-            Destination::Unused => (boxes.named(BoxKind::Unknown, ENDED), pair.port),
+            Destination::Unused => (boxes.of_ended(pair.to), pair.port),
         };
         Connection {
             row,
@@ -260,7 +262,7 @@ impl<'a> Builder<'a> {
         let from = match (connection.client, row.pair.end) {
             (Some(client), _) => self.boxes.of(client),
             (None, End::ServerOfOutside) => self.boxes.named(BoxKind::Clients, "outside clients"),
-            (None, _) => self.boxes.named(BoxKind::Unknown, ENDED),
+            (None, _) => self.boxes.of_ended(row.pair.from),
         };
         let access = connection.access(view);
         let is_refused = match access {
@@ -282,6 +284,9 @@ impl<'a> Builder<'a> {
         sum.has_rates |= has_rates;
         sum.has_live_server = sum.has_live_server || !is_lost(view, connection.destination);
         let arrow = &mut sum.arrow;
+        arrow.server = arrow
+            .server
+            .or_else(|| server_of(view, connection.destination));
         let host = connection
             .client
             .map(|client| node_name(view, &client.node));
@@ -313,11 +318,29 @@ impl<'a> Builder<'a> {
         // The worst row explains the arrow.
         if arrow.why.is_none() || state < arrow.state {
             arrow.state = state;
-            arrow.reason = reason;
+            arrow.reason = with_own_names(view, &reason);
             arrow.why = connection.why_command(view, boxes);
         }
         id
     }
+}
+
+fn server_of(view: &View, destination: Destination<'_>) -> Option<EndpointId> {
+    match destination {
+        Destination::Endpoint(server) => Some(server.id).filter(|_| server.is_workload()),
+        Destination::Service(service, _) | Destination::Published(service, _) => {
+            view.backends(service).first().map(|backend| backend.id)
+        }
+        Destination::Host(_) | Destination::Outside | Destination::Unused => None,
+    }
+}
+
+/// Returns why a box can't serve, unless one of its containers does or is about to.
+fn cause_in(server: &MapBox) -> Option<String> {
+    let is_out = |one: &Replica| ["failing", "lost", "stopped"].contains(&one.state.as_str());
+    let first = server.containers.first()?;
+    let cause = format!("{} on {}: {}", first.name, first.host, first.cause);
+    server.containers.iter().all(is_out).then_some(cause)
 }
 
 fn is_lost(view: &View, destination: Destination<'_>) -> bool {
@@ -355,6 +378,8 @@ impl Sum {
             to_hosts: BTreeSet::new(),
             through: BTreeSet::new(),
             reason: String::new(),
+            cause: None,
+            server: None,
             rules: BTreeSet::new(),
             allow: BTreeSet::new(),
             why: None,
@@ -386,13 +411,18 @@ impl Sum {
         cannot_connect || figures.stuck > 0 || !self.has_live_server
     }
 
-    fn finish(self) -> Arrow {
+    fn finish(self, server: &MapBox) -> Arrow {
         let is_failing = self.is_failing();
         let Self {
             mut arrow, figures, ..
         } = self;
-        if arrow.state != ArrowState::Refused && is_failing {
-            arrow.state = ArrowState::Failing;
+        if arrow.state != ArrowState::Refused {
+            arrow.cause = cause_in(server);
+            if is_failing || arrow.cause.is_some() {
+                arrow.state = ArrowState::Failing;
+            } else if server.kind == BoxKind::Unknown {
+                arrow.state = ArrowState::Ended;
+            }
         }
 
         let has_rates = self.has_rates && arrow.proto == Proto::Tcp;

@@ -2,15 +2,17 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
+use weft_compose::health;
 use weft_host::address_owner::called;
+use weft_model::health::{ContainerHealth, ContainerState, ServiceKind, Standing};
 use weft_model::objects::{
-    COMPOSE_SERVICE_LABEL, Condition, Endpoint, POD_NAMESPACE_LABEL, Role, SERVICE_TAG_LABEL,
-    Service, service_tag,
+    COMPOSE_SERVICE_LABEL, Endpoint, POD_NAMESPACE_LABEL, Role, SERVICE_TAG_LABEL, Service,
+    service_tag,
 };
 use weft_model::text::plain;
-use weft_model::view::{View, node_name};
+use weft_model::view::View;
 use weft_model::{EndpointId, Label};
 
 use super::data::{BoxKind, Group, GroupKind, MapBox, Replica};
@@ -29,6 +31,8 @@ pub(super) struct Boxes<'a> {
     /// Also those of hosts that are down.
     endpoints: BTreeMap<Ipv4Addr, &'a Endpoint>,
     workloads: BTreeMap<EndpointId, BoxId>,
+    /// The last addresses of containers that are meant to run, but don't.
+    ended: BTreeMap<Ipv4Addr, BoxId>,
     names: Names<'a>,
 }
 
@@ -44,11 +48,13 @@ impl<'a> Boxes<'a> {
             all: Vec::new(),
             by_id: BTreeMap::new(),
             workloads: BTreeMap::new(),
+            ended: BTreeMap::new(),
             names: Names::new(view, endpoints.values().copied()),
             endpoints,
         };
 
-        let unready = view.unready();
+        let reported = boxes.add_ended();
+        let ailments = view.ailments();
         let workloads = boxes.endpoints.values().filter(|e| e.is_workload());
         let workloads: Vec<&Endpoint> = workloads.copied().collect();
         // A container with several networks has an endpoint in each.
@@ -58,17 +64,83 @@ impl<'a> Boxes<'a> {
             boxes.workloads.insert(endpoint.id, id);
             let container = (id, endpoint.node, endpoint.called());
             if *first_networks.entry(container).or_insert(&endpoint.network) == &endpoint.network {
-                let replica = replica(view, endpoint, unready.get(&endpoint.id));
-                boxes.all[id.0].containers.push(replica);
+                let own = view.endpoint_health(endpoint, ailments.get(&endpoint.id));
+                let health = reported
+                    .get(&endpoint.ip)
+                    .filter(|one| one.node == own.node);
+                let health = ContainerHealth {
+                    name: own.name.clone(),
+                    ..health.cloned().unwrap_or(own)
+                };
+                boxes.all[id.0]
+                    .containers
+                    .push(replica(health, endpoint.ip));
             }
         }
 
         for service in &view.services {
             let id = boxes.of_service(service);
-            let name = service.spec.name.to_string();
-            boxes.all[id.0].services.insert(name);
+            if service.spec.project_vip().is_none() {
+                boxes.all[id.0]
+                    .services
+                    .insert(service.spec.name.to_string());
+            }
         }
         boxes
+    }
+
+    /// Adds the containers that are meant to run, but have no endpoint. Returns the running ones.
+    fn add_ended(&mut self) -> BTreeMap<Ipv4Addr, ContainerHealth> {
+        let mut running = BTreeMap::new();
+        for service in health::of_view(self.view) {
+            let (group, name) = match (service.kind, service.in_project()) {
+                (ServiceKind::Service, _) => continue,
+                (_, Some((project, name))) => {
+                    let kind = GroupKind::Project;
+                    (
+                        Some(Group {
+                            kind,
+                            name: project.to_owned(),
+                        }),
+                        name,
+                    )
+                }
+                (_, None) => (None, service.name.as_str()),
+            };
+            for container in &service.containers {
+                let is_free =
+                    |ip: &Ipv4Addr| self.endpoints.get(ip).is_none_or(|e| e.names.is_empty());
+                let is_missed = service.state < Standing::Off && !container.state.serves();
+                match container.ips.first() {
+                    Some(_)
+                        if !container.state.has_ended() && !container.ips.iter().all(is_free) =>
+                    {
+                        let own = container.ips.iter().filter(|_| container.state.is_fault());
+                        running.extend(own.map(|ip| (*ip, container.clone())));
+                    }
+                    Some(ip) if is_missed => {
+                        let free: Vec<Ipv4Addr> =
+                            container.ips.iter().copied().filter(is_free).collect();
+                        let id = self.add(BoxKind::Containers, group.clone(), name.to_owned());
+                        self.all[id.0]
+                            .containers
+                            .push(replica(container.clone(), *ip));
+                        self.ended.extend(free.into_iter().map(|ip| (ip, id)));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        self.endpoints.retain(|ip, _| !self.ended.contains_key(ip));
+        running
+    }
+
+    /// Returns the box for an address of the cluster that no container has.
+    pub(super) fn of_ended(&mut self, ip: IpAddr) -> BoxId {
+        let known = self.view.overlay_ip(ip).and_then(|ip| self.ended.get(&ip));
+        known
+            .copied()
+            .unwrap_or_else(|| self.named(BoxKind::Unknown, "ended containers"))
     }
 
     pub(super) fn get(&self, id: BoxId) -> &MapBox {
@@ -109,7 +181,17 @@ impl<'a> Boxes<'a> {
         let boxes: BTreeSet<BoxId> = backends.map(|backend| self.of(backend)).collect();
         match boxes.first() {
             Some(only) if boxes.len() == 1 => *only,
-            _ => self.named(BoxKind::Service, service.spec.name.to_string()),
+            _ => match service.spec.project_vip() {
+                Some(vip) => {
+                    let (kind, name) = (GroupKind::Project, plain(vip.project.to_owned()));
+                    self.add(
+                        BoxKind::Containers,
+                        Some(Group { kind, name }),
+                        plain(vip.name.to_owned()),
+                    )
+                }
+                None => self.named(BoxKind::Service, service.spec.name.to_string()),
+            },
         }
     }
 
@@ -153,16 +235,20 @@ pub(super) fn backends<'a>(view: &'a View, service: &Service) -> Vec<&'a Endpoin
     backends
 }
 
-fn replica(view: &View, endpoint: &Endpoint, condition: Option<&Condition>) -> Replica {
-    let state = match view.endpoint_at(endpoint.ip) {
-        Some(_) => condition.unwrap_or(&Condition::Ready).to_string(),
-        None => "lost".to_owned(),
+fn replica(health: ContainerHealth, ip: Ipv4Addr) -> Replica {
+    let state = match health.state {
+        ContainerState::Lost | ContainerState::Unknown => "lost",
+        ContainerState::Stopping => "draining",
+        state if state.is_fault() => "failing",
+        state if state.is_off() => "stopped",
+        state => state.word(),
     };
     Replica {
-        name: endpoint.called().to_string(),
-        host: node_name(view, &endpoint.node).to_string(),
-        ip: endpoint.ip,
-        state,
+        name: health.name,
+        host: health.node.to_string(),
+        ip,
+        state: state.to_owned(),
+        cause: health.cause,
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
-use weft_model::Proto;
+use weft_model::{EndpointId, Proto};
 
 /// Traffic that no host can report. The fast path forwards UDP without tracking it.
 pub(super) const UNSEEN: &str =
@@ -84,8 +84,11 @@ pub struct Replica {
     pub name: String,
     pub host: String,
     pub ip: Ipv4Addr,
-    /// As in `weft ps`: `ready`, `starting`, `failing`, `draining` or `lost`.
+    /// As in `weft ps`: `ready`, `starting`, `failing`, `draining` or `lost`. `stopped` if a user has
+    /// ended it.
     pub state: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub cause: String,
 }
 
 /// The connections from one box to one port of another. Refused attempts have their own arrow.
@@ -104,7 +107,7 @@ pub struct Arrow {
     /// Bytes from the clients.
     pub sent_per_sec: Option<u64>,
     pub received_per_sec: Option<u64>,
-    /// Longest round-trip time.
+    /// Round-trip time of the slowest path.
     pub rtt_ms: Option<f64>,
     /// Segments that both ends have retransmitted while the arrow was watched.
     pub retransmits: u64,
@@ -116,6 +119,12 @@ pub struct Arrow {
     pub through: BTreeSet<String>,
     /// Why it is allowed or refused.
     pub reason: String,
+    /// Why it fails, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+    /// One of the containers that it leads to.
+    #[serde(skip)]
+    pub server: Option<EndpointId>,
     /// Rules that allow it.
     pub rules: BTreeSet<String>,
     /// Commands that would allow it.
@@ -134,4 +143,6 @@ pub enum ArrowState {
     /// The traffic passes, but an enforced policy would refuse new connections.
     NoRule,
     Allowed,
+    /// It led to a container that has ended, and nobody tries to connect any more.
+    Ended,
 }

@@ -6,6 +6,7 @@
 
 use super::{ServicePort, ServiceSpec};
 use crate::objects::{Endpoint, Labels, PROJECT_LABEL, compose_network, query_name};
+use crate::text::plain;
 use crate::{NetworkName, Proto};
 
 /// Key in the selector with the name of the Compose service, as by [`query_name`].
@@ -51,6 +52,14 @@ impl ProjectVip<'_> {
 }
 
 impl ServiceSpec {
+    /// Returns the name for messages. That of a Compose service's virtual IP is generated.
+    pub fn shown_name(&self) -> String {
+        match self.project_vip() {
+            Some(vip) => plain(format!("{}/{}", vip.project, vip.name)),
+            None => self.name.to_string(),
+        }
+    }
+
     /// Returns the Compose service whose virtual IP this is.
     pub fn project_vip(&self) -> Option<ProjectVip<'_>> {
         Some(ProjectVip {

@@ -5,6 +5,7 @@ mod commands;
 mod comparison;
 mod dependencies;
 mod exposure;
+pub(crate) mod failures;
 pub(crate) mod faults;
 mod files;
 mod generated;

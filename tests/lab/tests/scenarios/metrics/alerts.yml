@@ -15,7 +15,12 @@ tests:
       - {series: 'weft_published_port_up{instance="h2:9783", service="web", port="80/tcp"}', values: 1x60}
       - {series: 'weft_network_addresses{instance="h1:9783", network="blue"}', values: 100x60}
       - {series: 'weft_network_used_addresses{instance="h1:9783", network="blue"}', values: 90x60}
+      - {series: 'weft_service_state{instance="h1:9783", service="shop/db", state="ok"}', values: 1x60}
+      - {series: 'weft_service_state{instance="h1:9783", service="shop/web", state="changing"}', values: 1x60}
+      - {series: 'weft_service_state{instance="h1:9783", service="old/web", state="off"}', values: 1x60}
     alert_rule_test:
+      - {eval_time: 25m, alertname: WeftServiceDown}
+      - {eval_time: 25m, alertname: WeftServiceDegraded}
       - {eval_time: 25m, alertname: WeftDaemonDown}
       - {eval_time: 25m, alertname: WeftPeerDown}
       - {eval_time: 25m, alertname: WeftPeerLossy}
@@ -23,6 +28,25 @@ tests:
       - {eval_time: 25m, alertname: WeftPublishedPortDown}
       - {eval_time: 25m, alertname: WeftNetworkNearlyFull}
       - {eval_time: 25m, alertname: WeftWarning}
+
+  - name: an application fails
+    interval: 30s
+    input_series:
+      - {series: 'weft_service_state{instance="h1:9783", service="shop/db", state="stopped"}', values: 1x20}
+      - {series: 'weft_service_state{instance="h2:9783", service="shop/db", state="stopped"}', values: 1x20}
+      - {series: 'weft_service_state{instance="h1:9783", service="shop/web", state="outdated"}', values: 1x20}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: WeftServiceDegraded}
+      - eval_time: 2m
+        alertname: WeftServiceDown
+        exp_alerts:
+          - exp_labels: {severity: critical, service: shop/db, state: stopped}
+            exp_annotations: {summary: "shop/db does not work: stopped (weft service inspect shop/db)"}
+      - eval_time: 6m
+        alertname: WeftServiceDegraded
+        exp_alerts:
+          - exp_labels: {severity: warning, service: shop/web, state: outdated}
+            exp_annotations: {summary: "shop/web is outdated (weft service inspect shop/web)"}
 
   - name: a host is gone
     interval: 30s

@@ -38,7 +38,7 @@ fn replica_with_a_log_directory_gets_clients_again_after_a_pause() {
     two.run("weft compose --accept second-copy up -d web").ok();
     is_served_by(&engines, "h1 h2");
 
-    let notice = "web on h2 gets clients again whenever it starts";
+    let notice = "web is stopped on h2, while clients write";
     says(two.run("weft compose stop"), notice);
     wait_for_status(&engines, one, notice);
     two.run("weft compose up -d").ok();
