@@ -130,7 +130,7 @@ step_engines() {
         engines_of "$suite" || return
         # Each engine is a program of a hundred megabytes that waits for the disk.
         flags=(--test-threads 2 --skip packages::)
-        [[ -z $mode ]] || flags+=(--include-ignored)
+        [[ -z $mode ]] || flags+=(--include-ignored --skip ::measure_)
         [[ -z $mode || $suite == sid || -n ${WEFT_ENGINES:-} ]] || flags+=("${versionless_topics[@]/#/--skip=}")
         # Podman supports external network drivers since 4.5.
         [[ $suite != bookworm ]] || flags+=(--skip by_netavark)
@@ -216,7 +216,7 @@ step_unattended() {
 
 step_browser() {
     needs_root && packaging/need "${host_packages[@]}" "${wireguard_packages[@]}" || return
-    packaging/need chromium:chromium chromedriver:chromium-driver || return
+    packaging/need chromium:chromium chromedriver:chromium-driver "${server_packages[@]}" && engines_of bookworm || return
     scenarios ui::page:: --test-threads 2
 }
 

@@ -22,12 +22,17 @@ const VIEWS: [&str; 7] = [
 ];
 
 /// Path, content type and content of each file.
-const FILES: [(&str, &str, &str); 21] = [
+const FILES: [(&str, &str, &str); 22] = [
     ("/", HTML, include_str!("page/index.html")),
     ("/page.css", CSS, include_str!("page/page.css")),
     ("/map.css", CSS, include_str!("page/map.css")),
     ("/icon.svg", SVG, include_str!("page/icon.svg")),
     ("/address.js", SCRIPT, include_str!("page/address.js")),
+    (
+        "/applications.js",
+        SCRIPT,
+        include_str!("page/applications.js"),
+    ),
     ("/cluster.js", SCRIPT, include_str!("page/cluster.js")),
     ("/daemon.js", SCRIPT, include_str!("page/daemon.js")),
     ("/drawing.js", SCRIPT, include_str!("page/drawing.js")),

@@ -4,6 +4,7 @@
 use serde::Deserialize;
 use serde_json::{Value, json};
 use weft_client::{Client, routes};
+use weft_inspect::findings::findings;
 use weft_inspect::hosts::HostStatus;
 use weft_model::objects::Suggestions;
 
@@ -31,8 +32,7 @@ impl Part {
 
 fn warnings(client: &Client) -> anyhow::Result<Value> {
     let hosts: Vec<HostStatus> = client.get(&routes::CLUSTER_STATUS)?;
-    let checked = hosts.into_iter().map(HostStatus::with_checked_remedies);
-    Ok(json!(checked.collect::<Vec<_>>()))
+    Ok(json!(findings(&hosts)))
 }
 
 fn policy(client: &Client) -> anyhow::Result<Value> {

@@ -74,11 +74,12 @@ pub(super) fn poll(client: &Client, request: &PollRequest) -> Result<PollReply, 
 }
 
 /// Returns the requests, by the field of the answer.
-fn parts() -> [(&'static str, Get<Value>); 6] {
+fn parts() -> [(&'static str, Get<Value>); 7] {
     [
         ("status", routes::STATUS.untyped()),
         ("nodes", routes::NODES.untyped()),
         ("peers", routes::PEERS.untyped()),
+        ("health", routes::HEALTH.untyped()),
         ("services", routes::SERVICES.untyped()),
         ("endpoints", routes::ENDPOINTS.untyped()),
         ("networks", routes::NETWORKS.untyped()),

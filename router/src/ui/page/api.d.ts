@@ -26,6 +26,7 @@ declare namespace api {
     status: Status;
     nodes: NodeRow[];
     peers: PeerRow[];
+    health: ServiceHealth[];
     services: ServiceRow[];
     endpoints: EndpointRow[];
     networks: NetworkRow[];
@@ -39,7 +40,7 @@ declare namespace api {
 
   /** Results of `Part::read`. */
   interface Parts {
-    warnings: HostStatus[];
+    warnings: Finding[];
     map: Map;
     ports: PortList;
     backends: ConnectionReport;
@@ -72,6 +73,7 @@ declare namespace api {
   type PolicyMode = 'off' | 'watch' | 'enforce';
 
   interface Status {
+    node: string;
     name: string;
     warnings: string[];
     warning_details: Warning[];
@@ -82,7 +84,7 @@ declare namespace api {
     text: string;
     remedy?: string;
     severity?: Severity;
-    subject?: { name: string };
+    subject?: { kind: string; name: string };
   }
 
   interface Event {
@@ -122,6 +124,7 @@ declare namespace api {
 
   interface ServiceRow {
     name: string;
+    selector?: Record<string, string>;
     ports: ServicePort[];
     description?: string;
     vip: string;
@@ -164,6 +167,7 @@ declare namespace api {
   }
 
   interface EndpointRow {
+    state?: Condition;
     id: string;
     names: string[];
     kind: 'container' | 'host';
@@ -263,16 +267,34 @@ declare namespace api {
 
   // router/inspect
 
-  type HostState = 'down' | 'no-answer' | 'error' | 'warning' | 'too-old' | 'ok';
   type BoxKind = 'containers' | 'service' | 'host' | 'target' | 'lan' | 'device' | 'clients' | 'servers' | 'unknown';
-  type ArrowState = 'refused' | 'failing' | 'no-rule' | 'allowed';
+  type ArrowState = 'refused' | 'failing' | 'no-rule' | 'allowed' | 'ended';
 
-  interface HostStatus {
+  interface Finding extends Warning {
+    hosts: string[];
+    command: string | null;
+  }
+
+  type Standing =
+    'down' | 'crash-loop' | 'stopped' | 'degraded' | 'no-backend' | 'unknown' | 'outdated' | 'changing' | 'reduced' | 'off' | 'ok' | 'completed';
+
+  interface ServiceHealth {
     name: string;
-    me: boolean;
-    state: HostState;
-    warnings: Warning[];
-    omitted: number;
+    kind: 'compose' | 'container' | 'service';
+    state: Standing;
+    serving: number;
+    stated: number;
+    containers: ContainerHealth[];
+    text: string;
+    advice: string | null;
+  }
+
+  interface ContainerHealth {
+    name: string;
+    node: string;
+    ips: string[];
+    cause: string;
+    since: number | null;
   }
 
   interface Map {
@@ -301,7 +323,8 @@ declare namespace api {
     name: string;
     host: string;
     ip: string;
-    state: Condition | 'lost';
+    state: Condition | 'lost' | 'stopped';
+    cause?: string;
   }
 
   /** The daemon sets either all rates or none. */
@@ -327,6 +350,7 @@ declare namespace api {
     to_hosts: string[];
     through: string[];
     reason: string;
+    cause?: string;
     rules: string[];
     allow: string[];
     why: string | null;

@@ -1,6 +1,7 @@
 // Converts the daemon's answer to lists for the page, with problems first, and adds the words for the filter.
 
-import { inOrder, span } from './words.js';
+import { appService } from './applications.js';
+import { inOrder, portNames, span } from './words.js';
 
 /** @typedef {(key: string, value: number) => number | undefined} Rate Returns the growth of a counter per second. */
 
@@ -43,13 +44,15 @@ export function read(look, events) {
   countedAt = now;
 
   const endpoints = look.endpoints ?? [];
-  const services = (look.services ?? []).map(service).sort(byUrgency);
+  // The virtual IP of a Compose service has a generated name, and is shown as that service.
+  const services = (look.services ?? []).filter((row) => !row.selector?.['weft.vip']).map(service).sort(byUrgency);
   const containers = endpoints.filter((endpoint) => endpoint.kind === 'container')
     .map((endpoint) => container(endpoint, services)).sort(byUrgency);
   return {
     status: look.status,
     warnings: look.status?.warning_details ?? [],
     hosts: hosts(look, containers, events, rate),
+    applications: (look.health ?? []).map(appService),
     services,
     containers,
     networks: (look.networks ?? []).map(network),
@@ -130,7 +133,7 @@ function service(row) {
     ready,
     kind: ready === 0 ? 'bad' : worst,
     words: [
-      row.name, row.vip, row.vip6, row.description, ...row.ports.flatMap((port) => [port.port, ...port.publish.map((at) => at.port)]),
+      row.name, row.vip, row.vip6, row.description, ...row.ports.flatMap((port) => [port.port, ...port.publish.map((at) => at.port)].flatMap((number) => portNames(number, port.proto))),
       ...backends.flatMap((backend) => [backend.name, backend.ip, backend.node, backend.state]),
     ],
   };
@@ -152,6 +155,7 @@ function container(row, services) {
   const [lost, lostState] = BACKEND_STATES.lost;
   const all = services.flatMap(({ byId }) => byId.get(row.id) ?? []).sort(byUrgency);
   const own = row.device ? [device(row.device)] : [];
+  if (row.state) own.push({ kind: BACKEND_STATES[row.state][0], state: row.state });
   const worst = row.lost && row.device?.state !== 'revoked' ? { kind: lost, state: lostState } : [...own, ...all].sort((a, b) => URGENCY.indexOf(a.kind) - URGENCY.indexOf(b.kind))[0];
   return { ...row, kind: worst?.kind ?? 'plain', state: worst?.state, name, words: [row.id, ...row.names, row.ip, row.ip6, row.node, row.network, ...(row.ports ?? []), ...labels] };
 }

@@ -11,6 +11,7 @@ const MAX_EVENTS = 1000;
 const KINDS = {
   'node-down': 'bad', 'node-suspected': 'warn', 'node-up': 'good', 'node-joined': 'good', 'node-removed': 'plain',
   'backend-failing': 'bad', 'backend-ready': 'good', 'backend-draining': 'rest',
+  'service-down': 'bad', 'crash-loop': 'bad', 'stopped-on-purpose': 'rest',
   started: 'good', stopped: 'rest', 'warning-ended': 'good', 'kernel-restored': 'warn', 'policy-refused': 'warn', tapped: 'warn',
   'path-changed': 'plain', 'carrier-changed': 'plain', 'container-attached': 'plain', 'container-detached': 'plain',
   'service-created': 'plain', 'service-changed': 'plain', 'service-removed': 'plain',
@@ -52,7 +53,8 @@ export function add(events) {
 
 /** @type {(page: ui.Page<unknown>) => ui.Content} */
 export function eventsView(page) {
-  const rows = page.events.map((event) => ({ ...event, words: [event.node, event.event, event.text, ...Object.values(event.fields ?? {})] }));
+  const own = page.cluster.status?.node;
+  const rows = page.events.filter((event) => parameter('all') || event.node_id === own).map((event) => ({ ...event, words: [event.node, event.event, event.text, ...Object.values(event.fields ?? {})] }));
   const above = [
     el('button', { type: 'button', class: 'choice', role: 'switch', 'aria-checked': String(Boolean(parameter('all'))), 'data-toggle': 'all' }, 'From all hosts'),
     missing('Events', page.cluster.missingEvents),

@@ -1,6 +1,6 @@
 // Decides which boxes and arrows of the map are drawn. Figures play no part in this, so they move nothing.
 
-import { count, inOrder, octets, portWords } from './words.js';
+import { count, inOrder, octets, portNames, portWords } from './words.js';
 
 /** With more boxes than this, groups are closed: each is drawn as one box. */
 const MAX_OPEN = 30;
@@ -12,10 +12,10 @@ const MAX_ARROWS = 100;
  * @type {ui.Group}
  */
 const OTHERS = { kind: 'others', name: 'other containers' };
-const STATES = ['refused', 'failing', 'no-rule', 'allowed'];
+const STATES = ['refused', 'failing', 'no-rule', 'allowed', 'ended'];
 /** @type {Partial<Record<api.BoxKind, string>>} */
 const KINDS = {
-  service: 'service', host: 'programs of the host', target: 'target', lan: 'LAN', device: 'device',
+  service: 'service', host: 'programs, health checks', target: 'target', lan: 'LAN', device: 'device',
   clients: 'via published ports', servers: 'internet or LAN', unknown: 'addresses not in use',
 };
 /** @type {ui.Lookup<string>} */
@@ -46,7 +46,8 @@ export function graph(map, is, focus) {
   /** @type {(box: api.MapBox) => boolean} */
   const isLoose = (box) => !box.group && (box.kind === 'containers' || box.kind === 'service');
   const hasOthers = map.boxes.filter(isLoose).length > MAX_OPEN / 2 && map.boxes.length > MAX_OPEN;
-  const all = new Map(map.boxes.map((box) => [box.id, application(hasOthers && isLoose(box) ? { ...box, group: OTHERS } : box)]));
+  const incoming = Map.groupBy(map.arrows, ({ to }) => to);
+  const all = new Map(map.boxes.map((box) => [box.id, application(hasOthers && isLoose(box) ? { ...box, group: OTHERS } : box, incoming.get(box.id))]));
 
   // The boxes that the user asks for, with their neighbours.
   const wanted = new Set([...all.values()].filter((box) => (!focus || box.groupId === focus) && (!is || is(box))).map(({ id }) => id));
@@ -71,9 +72,10 @@ export function graph(map, is, focus) {
   return { all, arrows, allLines, ...limited([...new Set(drawnAs.values())], between) };
 }
 
-/** @type {(box: ui.MapBox) => ui.Application} */
-function application(box) {
-  const words = [box.name, fullName(box), box.group?.name, ...box.services, ...box.containers.flatMap(({ name, host, ip }) => [name, host, ip])];
+/** @type {(box: ui.MapBox, incoming?: api.Arrow[]) => ui.Application} */
+function application(box, incoming = []) {
+  const ports = incoming.flatMap(({ port, proto, through }) => [port, ...through.flatMap((way) => way.match(/\d+$/) ?? [])].flatMap((one) => portNames(one, proto)));
+  const words = [...ports, box.name, fullName(box), box.group?.name, ...box.services, ...box.containers.flatMap(({ name, host, ip }) => [name, host, ip])];
   const total = box.containers.length;
   const usual = KINDS[box.kind] ?? (total === 1 ? `on ${box.containers[0].host}` : count(total, 'replica'));
   return { ...box, groupId: groupId(box.group), words, ...health(box.containers, usual) };
@@ -116,7 +118,7 @@ function lines(arrows, drawnAs) {
 function traffic(state, parts) {
   const rates = parts.filter((part) => part.sent_per_sec !== null);
   const rate = rates.reduce((sum, part) => sum + part.sent_per_sec + part.received_per_sec, 0);
-  if (isBad({ state })) return { rate: 0, text: state };
+  if (isBad({ state }) || state === 'ended') return { rate: 0, text: state };
   if (rate) return { rate, text: `${octets(rate)}/s` };
 
   // UDP has no rates.

@@ -5,7 +5,7 @@ import { list, notice } from './section.js';
 import { allWarnings, warningItem } from './warnings.js';
 import { NONE, command, lasts, milliseconds, name, octets, shell, sign, table, told } from './words.js';
 
-/** @type {(page: ui.Page<api.HostStatus[]>) => ui.Content} */
+/** @type {(page: ui.Page<api.Finding[]>) => ui.Content} */
 export function hostsView(page) {
   const { hosts, failed } = page.cluster;
   const warnings = allWarnings(page);

@@ -27,9 +27,12 @@ const VIEWS = {
   events: { title: 'Events', draw: events.eventsView, isBrief: true },
 };
 /** Longest wait for an event. The second request does not wait, because rates need two answers. */
-const WAIT_MS = 4000;
+const WAIT_MS = 3000;
 const PAUSE_MS = 1000;
-const PART_PAUSE_MS = 5000;
+const PART_PAUSE_MS = 3000;
+/** Older data is not shown as the present state. */
+const MAX_AGE_MS = 10_000;
+const OLD = 'No answer for 10 s: the daemon, weft ui or the connection to it hangs. The present state is unknown.';
 
 /**
  * Returns an element of index.html.
@@ -49,11 +52,12 @@ let cluster;
 /** @type {api.Event[]} */
 let stored = [];
 /**
- * The latest answer for the current view: its `name`, and `data` or an `error`.
- * @type {{ name?: api.Part, data?: unknown, error?: string }}
+ * The latest answer for the current view: its `name`, and `data` or an `error`. The data is old after the time `until`.
+ * @type {{ name?: api.Part, data?: unknown, error?: string, until?: number }}
  */
 let part = {};
 let answers = 0;
+const openedAt = Date.now();
 /** @type {number | undefined} */
 let seenAt;
 /** @type {string | undefined} */
@@ -78,13 +82,24 @@ const hurryLook = repeat(async (signal) => {
 const hurryPart = repeat(async (signal) => {
   const { part: name, pause } = current();
   if (!name) return Infinity;
-  part = { name, data: await ask('part', name, signal) };
+  const data = await ask('part', name, signal);
+  const rest = pause?.(data) ?? PART_PAUSE_MS;
+  part = { name, data, until: Date.now() + Math.max(MAX_AGE_MS, 2 * rest) };
   draw();
-  return pause?.(part.data) ?? PART_PAUSE_MS;
+  return rest;
 }, (error) => {
   part = { name: current().part, error };
   draw();
 });
+
+// A request that hangs neither fails nor succeeds.
+setInterval(() => {
+  const isOld = !problem && Date.now() > (seenAt ?? openedAt) + MAX_AGE_MS;
+  const isPartOld = Date.now() > (part.until ?? Infinity);
+  if (isOld) problem = OLD;
+  if (isPartOld) part = { name: part.name, error: 'The hosts have not answered for some time.' };
+  if (isOld || isPartOld) draw();
+}, 500);
 
 function draw() {
   const { title, draw: content, part: name, isBrief } = current();
@@ -97,6 +112,7 @@ function draw() {
     cluster,
     events: stored,
     part: part.name === name ? part : {},
+    problem,
     is: filter(typed.value),
     isFiltered: typed.value.trim() !== '',
     isNarrow: narrow.matches,

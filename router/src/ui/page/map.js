@@ -16,9 +16,9 @@ const ZOOM_STEP = 1.3;
 /** Most steps in each direction. */
 const MAX_ZOOM = 4;
 /** @type {Record<api.ArrowState, ui.State>} */
-const STATES = { refused: ['bad', 'Refused'], failing: ['bad', 'Failing'], 'no-rule': ['warn', 'No rule'], allowed: ['good', 'Allowed'] };
+const STATES = { refused: ['bad', 'Refused'], failing: ['bad', 'Failing'], 'no-rule': ['warn', 'No rule'], allowed: ['good', 'Allowed'], ended: ['plain', 'Ended'] };
 /** @type {ui.Lookup<ui.Kind>} */
-const REPLICAS = { ready: 'good', failing: 'bad', lost: 'bad', draining: 'rest' };
+const REPLICAS = { ready: 'good', failing: 'bad', lost: 'bad', stopped: 'warn', draining: 'rest' };
 
 /** @type {(arrow: ui.Arrow | ui.Line) => ui.State} */
 const stateOf = ({ state }) => STATES[state] ?? ['plain', state];
@@ -115,8 +115,8 @@ const summary = (page, map, { allLines }) => [
 /** @type {(page: ui.Page<unknown>, shown: ui.Graph, id: string) => ui.Content} */
 function selection(page, shown, id) {
   const box = shown.all.get(id);
-  // A refused arrow gets another id when a rule allows it.
-  const line = shown.allLines.find((one) => one.id === id) ?? shown.allLines.find((one) => `${one.id} !` === id);
+  // An arrow gets another id when it begins or ceases to work.
+  const line = shown.allLines.find((one) => one.id === id) ?? shown.allLines.find((one) => `${one.id} !` === id || one.id === `${id} !`);
   return [
     el('a', { class: 'back', href: arrowAddress(undefined), 'data-focus': 'details' }, '← All connections'),
     box ? boxDetails(page, shown, box) : line ? lineDetails(page, line) : notice('It is no longer on the map.'),
@@ -127,8 +127,8 @@ function selection(page, shown, id) {
 const boxDetails = (page, { allLines }, box) => [
   el('h2', {}, fullName(box)),
   notice([box.group && GROUPS[box.group.kind] && `${GROUPS[box.group.kind]} ${box.group.name}`, ...box.services.map((name) => `service ${name}`), box.text].filter(Boolean).join(' · ')),
-  rows(page, `replicas ${box.id}`, box.containers, ({ name, host, ip, state }) => el('li', { 'data-key': ip },
-    el('div', {}, sign(REPLICAS[state] ?? 'plain'), el('span', {}, name), el('small', {}, `${state} on ${host} · ${ip}`)))),
+  rows(page, `replicas ${box.id}`, box.containers, ({ name, host, ip, state, cause }) => el('li', { 'data-key': ip },
+    el('div', {}, sign(REPLICAS[state] ?? 'plain'), el('span', {}, name), el('small', {}, `${state} on ${host} · ${cause ?? ip}`)))),
   el('h3', {}, 'Connections'),
   lineRows(page, `arrows ${box.id}`, allLines.filter(({ from, to }) => from.id === box.id || to.id === box.id)),
 ];
@@ -161,10 +161,11 @@ function arrowDetails(arrow, isNamed) {
     isTcp && ['Round trip', arrow.rtt_ms === null ? 'unknown' : milliseconds(arrow.rtt_ms)],
     isTcp && ['Retransmitted', count(arrow.retransmits, 'segment')],
   ];
-  const failure = arrow.state === 'failing' && (arrow.attempts > 0 ? 'The attempts get no connection. ' : 'The server does not answer. ');
+  const symptom = arrow.attempts > 0 ? 'The attempts get no connection' : 'The server does not answer';
+  const failure = arrow.cause ? `${arrow.cause}.` : `${symptom}. The cause is unknown, but no policy of weft refuses this.`;
   return el('li', { 'data-key': `${arrow.from} ${arrow.to} ${arrow.port} ${arrow.proto} ${arrow.state}`, class: 'arrow' },
     isNamed && el('h3', {}, `${fullName(arrow.client)} → ${fullName(arrow.server)}`),
-    el('p', { class: `verdict ${kind}` }, told(kind, el('b', {}, `${word}: port ${portWords(arrow.port, 1, arrow.proto)}`)), el('span', {}, failure, sentence(arrow.reason))),
+    el('p', { class: `verdict ${kind}` }, told(kind, el('b', {}, `${word}: port ${portWords(arrow.port, 1, arrow.proto)}`)), el('span', {}, arrow.state === 'failing' ? failure : sentence(arrow.reason))),
     el('dl', {}, facts.filter((fact) => fact !== false).map(([term, value]) => [el('dt', {}, term), el('dd', {}, value)])),
     arrow.rules.length > 0 && [el('h4', {}, 'Rule'), arrow.rules.map((rule) => el('code', {}, rule))],
     arrow.allow.length > 0 && [el('h4', {}, 'To allow it'), arrow.allow.map(command)],

@@ -1,5 +1,6 @@
 // The overview. It fits one screen, so each of its lists is cut and links to the whole one.
 
+import { applicationTiles } from './applications.js';
 import { el } from './element.js';
 import { eventList } from './events.js';
 import { hostTiles } from './hosts.js';
@@ -7,18 +8,20 @@ import { alert, notice, section } from './section.js';
 import { allWarnings, warningItem } from './warnings.js';
 import { count, sign } from './words.js';
 
-const MAX = { warnings: 3, hosts: 20, events: 5 };
-const MAX_NARROW = { warnings: 1, hosts: 4, events: 0 };
+const MAX = { warnings: 2, applications: 12, hosts: 12, events: 3 };
+const MAX_NARROW = { warnings: 1, applications: 2, hosts: 2, events: 0 };
 
 /** @type {(href: string, text: string) => ui.Tag} */
 const more = (href, text) => el('a', { class: 'more', href }, text);
 
-/** @type {(page: ui.Page<api.HostStatus[]>) => ui.Content} */
+/** @type {(page: ui.Page<api.Finding[]>) => ui.Content} */
 export function overview(page) {
   const { cluster, events, isNarrow } = page;
   const max = isNarrow ? MAX_NARROW : MAX;
   return [
     headline(page, max.warnings),
+    cluster.applications.length > 0 && section('Applications', applicationTiles(cluster.applications.slice(0, max.applications)),
+      cluster.applications.length > max.applications && more('/services', `All ${cluster.applications.length.toLocaleString('en')} services`)),
     figures(cluster),
     el('div', { class: 'columns' },
       section('Hosts', hostTiles(cluster.hosts.slice(0, max.hosts)),
@@ -28,22 +31,34 @@ export function overview(page) {
   ];
 }
 
-/** @type {(page: ui.Page<api.HostStatus[]>, max: number) => ui.Tag} */
+/** @type {(page: ui.Page<api.Finding[]>, max: number) => ui.Tag} */
 function headline(page, max) {
   const { data, error } = page.part;
   const warnings = allWarnings(page);
-  const calm = data ? 'No host has a warning' : 'This host has no warning';
   const rest = warnings.length - max;
-  return el('section', { id: 'headline', class: warnings[0]?.kind ?? 'good', 'aria-label': 'Warnings' },
-    el('ul', { class: 'warnings' }, warnings.length
-      ? warnings.slice(0, max).map(warningItem)
-      : el('li', {}, sign('good'), el('p', {}, calm))),
+  const [kind, calm] = withoutWarning(page, Boolean(data));
+  const isCalm = warnings.every((warning) => warning.kind === 'plain') && (kind !== 'good' || warnings.length === 0);
+  return el('section', { id: 'headline', class: isCalm ? kind : warnings[0].kind, 'aria-label': 'Warnings' },
+    el('ul', { class: 'warnings' }, isCalm && el('li', {}, sign(kind), el('p', {}, calm)), warnings.slice(0, max).map(warningItem)),
     error && alert(`The warnings of other hosts are unknown: ${error}`),
     rest > 0 && more('/hosts', `and ${count(rest, 'more warning')}`));
 }
 
+/**
+ * A failure becomes a warning only after some seconds, but is never shown as good.
+ * @type {(page: ui.Page<unknown>, hasAllHosts: boolean) => ui.State}
+ */
+function withoutWarning({ cluster: { applications, failed }, problem }, hasAllHosts) {
+  const [worst] = applications;
+  if (problem) return ['warn', 'The present state is unknown'];
+  const error = failed.status ?? failed.health;
+  if (error) return ['warn', `The state is unknown: ${error}`];
+  if (worst && ['bad', 'warn', 'plain'].includes(worst.kind)) return ['plain', worst.text];
+  return hasAllHosts ? ['good', 'No host has a warning'] : ['plain', 'This host has no warning. Those of the others are not known yet'];
+}
+
 /** @type {(cluster: ui.Cluster) => ui.Tag} */
-function figures({ hosts, services, containers }) {
+function figures({ hosts, applications, containers }) {
   /** @type {(list: { kind: ui.Kind }[]) => ui.Kind} */
   const worst = (list) => /** @type {const} */ (['bad', 'warn']).find((kind) => list.some((one) => one.kind === kind)) ?? 'good';
   /** @type {(list: { kind: ui.Kind }[]) => number} */
@@ -55,7 +70,7 @@ function figures({ hosts, services, containers }) {
     el('b', {}, figure), el('span', {}, kind && sign(kind), ` ${text}`));
   return el('div', { class: 'figures' },
     tile('/hosts', worst(hosts), of(hosts.filter((host) => host.isUp).length, hosts), 'hosts up'),
-    tile('/services', worst(services), of(well(services), services), 'services ready'),
-    tile('/services', worst(containers), of(well(containers), containers), 'containers healthy'),
+    tile('/services', worst(applications), of(applications.filter(({ serving }) => serving > 0).length, applications), 'services ready'),
+    tile('/services', worst(containers), of(well(containers), containers), 'running containers healthy'),
     tile('/map', undefined, 'Map →', 'who talks to whom'));
 }

@@ -2,7 +2,7 @@
 
 import { el } from './element.js';
 import { list, missing, pending, some } from './section.js';
-import { NONE, command, name, portWords, table, told } from './words.js';
+import { NONE, command, name, portNames, portWords, table, told } from './words.js';
 
 const TITLE = 'Published ports';
 
@@ -15,7 +15,7 @@ export function portsView(page) {
     const ports = portWords(row.first, row.last - row.first + 1, row.proto);
     const address = row.address?.includes(':') ? `[${row.address}]` : row.address;
     const hosts = [...row.open_on, ...row.closed_on].map(({ host }) => host);
-    return { ...row, port: address ? `${address}:${ports}` : ports, words: [ports, row.address, row.leads_to, row.service, row.project, ...hosts] };
+    return { ...row, port: address ? `${address}:${ports}` : ports, words: [ports, ...portNames(ports.replace('/udp', ''), row.proto), row.address, row.leads_to, row.service, row.project, ...hosts] };
   });
   return list(page, TITLE, rows, portTable, {
     max: 50,

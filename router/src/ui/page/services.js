@@ -1,5 +1,6 @@
 // The view of services, containers and networks.
 
+import { applicationTable } from './applications.js';
 import { el } from './element.js';
 import { alert, list, missing } from './section.js';
 import { NONE, command, count, inOrder, lasts, name, portWords, shell, table, told } from './words.js';
@@ -14,7 +15,9 @@ export function servicesView(page) {
   const counts = new Map(data?.backends.map((row) => [`${row.service} ${row.id}`, row]));
   /** @type {(shown: ui.Service[]) => ui.Tag} */
   const cards = (shown) => el('div', { class: 'cards' }, serviceCards(shown, status?.name, page.isWhole, counts));
+  const applications = page.cluster.applications.filter(({ isOfDocker }) => isOfDocker);
   return [
+    (applications.length > 0 || failed.health) && list(page, 'Applications', applications, applicationTable, { error: failed.health }),
     list(page, 'Services', services, cards, {
       max: page.isNarrow ? 3 : 12,
       error: failed.services,

@@ -25,6 +25,8 @@ declare namespace ui {
     cluster: Cluster;
     events: api.Event[];
     part: { data?: T; error?: string };
+    /** Why the data is not up to date. */
+    problem?: string;
     is: Filter;
     isFiltered: boolean;
     isNarrow: boolean;
@@ -49,6 +51,7 @@ declare namespace ui {
     status?: api.Status;
     warnings: api.Warning[];
     hosts: Host[];
+    applications: AppService[];
     services: Service[];
     containers: Container[];
     networks: (api.NetworkRow & Searchable)[];
@@ -92,17 +95,21 @@ declare namespace ui {
     state: string;
   }
 
-  interface Container extends Omit<api.EndpointRow, 'kind'>, Searchable {
+  interface Container extends Omit<api.EndpointRow, 'kind' | 'state'>, Searchable {
     name: string;
     kind: Kind;
     state?: string;
   }
 
-  interface Warning extends Partial<api.Warning> {
+  interface Warning extends api.Finding {
     kind: Kind;
-    text: string;
-    /** The name of this host is undefined if the request for its status failed. */
-    hosts: (string | undefined)[];
+  }
+
+  interface AppService extends Omit<api.ServiceHealth, 'kind'>, Searchable {
+    kind: Kind;
+    word: string;
+    /** False for a service of weft. */
+    isOfDocker: boolean;
   }
 
   // The map

@@ -45,6 +45,12 @@ export const lasts = (seconds) => seconds === undefined ? '' : ` for ${span(seco
 export const portWords = (port, several, proto) => `${port}${several && several > 1 ? `-${port + several - 1}` : ''}${proto === 'udp' ? '/udp' : ''}`;
 
 /**
+ * Returns the ways to type a port into the filter.
+ * @type {(port: number | string, proto: api.Proto) => string[]}
+ */
+export const portNames = (port, proto) => [`${port}`, `${port}/${proto}`];
+
+/**
  * Formats a time, with the date unless it is today.
  * @type {(ms: number) => string}
  */

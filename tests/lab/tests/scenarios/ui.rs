@@ -92,9 +92,8 @@ fn only_its_own_page_with_the_key_gets_an_answer() {
     );
 }
 
-#[test]
-fn a_laptop_sees_the_page_by_ssh() {
-    let lab = Lab::new("ui-ssh");
+/// The laptop can log in at h1 as root and as ops.
+fn laptop_and_server(lab: &Lab) -> [Server; 2] {
     let subnet = lab.subnet("a");
     let [laptop, h1] = ["laptop", "h1"].map(|name| Server::boot(&lab.host(name, &subnet)));
     laptop
@@ -113,6 +112,13 @@ fn a_laptop_sees_the_page_by_ssh() {
         ))
         .ok();
     }
+    [laptop, h1]
+}
+
+#[test]
+fn a_laptop_sees_the_page_by_ssh() {
+    let lab = Lab::new("ui-ssh");
+    let [laptop, h1] = laptop_and_server(&lab);
     let (weft, at) = (Host::binary("weft"), h1.host().v4());
     let none = laptop.run(&[&weft, "ui", "--on", &format!("root@{at}")]);
     assert!(

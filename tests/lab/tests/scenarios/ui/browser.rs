@@ -44,7 +44,7 @@ impl Browser {
         // Chromium aborts its requests when the host gets an address (ERR_NETWORK_CHANGED).
         host.wait_for_addresses();
 
-        let mut driver = host.spawn("chromedriver", &["chromedriver", "--port=9515"]);
+        let mut driver = host.spawn_in_network("chromedriver", &["chromedriver", "--port=9515"]);
         driver.wait_for("started successfully", Duration::from_secs(20));
         let profile = tempfile::tempdir_in(host.dir()).unwrap();
         let mut flags: Vec<String> = FLAGS.iter().map(|flag| (*flag).to_owned()).collect();

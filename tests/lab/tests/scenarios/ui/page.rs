@@ -1,5 +1,6 @@
 //! The page in a real browser.
 
+mod failures;
 mod generated;
 mod map;
 
@@ -110,11 +111,14 @@ fn the_page_shows_what_a_dead_host_had_and_ports_that_containers_publish() {
         shows(&lab, &browser, &[port["leads_to"].as_str().unwrap()]);
     }
     shows(&lab, &browser, &["8080", "8088", "h1", "h2", "h3"]);
+    browser.press("/8080/tcp");
+    lab.wait("one port is left", 15, || !browser.text().contains("8088"));
+    shows(&lab, &browser, &["Leads to"]);
 
     // Only that host has this warning.
     h2.weft(&["node", "drain"]).ok();
     browser.follow("Overview");
-    shows(&lab, &browser, &["h2: "]);
+    shows(&lab, &browser, &["h2: ", "weft --on h2 node drain --undo"]);
     h2.weft(&["node", "drain", "--undo"]).ok();
     browser.follow("Services");
     shows(&lab, &browser, &["3 of 3 ready"]);
@@ -131,9 +135,26 @@ fn the_page_shows_what_a_dead_host_had_and_ports_that_containers_publish() {
     shows(&lab, &browser, &["1, unreachable"]);
     browser.follow("Overview");
     shows(&lab, &browser, &["2 of 3"]);
-    let first = browser.script("return document.querySelector('main p').innerText");
-    assert!(first.as_str().unwrap().contains("h3 is down"), "{first}");
-    assert!(!first.as_str().unwrap().starts_with("h1"), "{first}");
+    let first = || browser.script("return document.querySelector('main p').innerText");
+    let is_first = |start: &str| first().as_str().unwrap().starts_with(start);
+    assert!(
+        lab.becomes_true(15, || is_first("h3 is down")),
+        "{}",
+        first()
+    );
+
+    // The others are not to blame if this host is cut off.
+    h1.isolate();
+    assert!(
+        lab.becomes_true(30, || is_first("h1: none of the 2 other")),
+        "{}",
+        first()
+    );
+    assert!(
+        !browser.text().contains("weft node rm"),
+        "{}",
+        browser.text()
+    );
 }
 
 /// A web server whose `/ready` answers 503 while the file exists.
