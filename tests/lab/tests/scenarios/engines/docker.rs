@@ -635,7 +635,7 @@ fn a_policy_applies_to_containers_with_their_labels_and_names() {
     on_h2.run(&["network", "connect", "weft", "bridged"]).ok();
     lab.wait("a warning names the container", 20, || {
         let status = scene.h2.weft(&["status"]).ok();
-        status.contains("container bridged reaches the outside through another of its networks")
+        status.contains("container bridged bypasses the policy of network default")
     });
     let to = format!("{outside}:80");
     for verb in [&["why"][..], &["policy", "explain"]] {

@@ -98,7 +98,7 @@ impl Cluster {
             "/v1/peers" => (1..self.hosts).map(|host| self.peer(host)).collect(),
             "/v1/endpoints" => (0..self.containers).map(|n| self.container(n)).collect(),
             "/v1/services" => projects.map(|project| self.service(project)).collect(),
-            "/v1/health" => projects.map(health).collect(),
+            "/v1/health" => projects.map(|project| self.health(project)).collect(),
             "/v1/events" => json!({"events": Value::from_iter((1..100).map(event))}),
             "/v1/map" => self.map(round),
             "/v1/ports" => json!({
@@ -137,13 +137,39 @@ impl Cluster {
         })
     }
 
+    /// The page's own host reports only the host that is down.
     fn warnings(self, host: usize) -> Value {
-        let text = format!("{} has a long story to tell; ", name(host)).repeat(6);
-        let warning =
-            json!({"code": "story", "text": text, "severity": "warning", "remedy": "weft doctor"});
+        let warning = if host == 0 {
+            self.down().map(name).map(|down| {
+                json!({
+                    "code": "host-down", "text": format!("{down} is down"), "severity": "error",
+                    "remedy": format!("weft path {down}"), "subject": {"kind": "node", "name": down},
+                })
+            })
+        } else {
+            let text = format!("{} has a long story to tell; ", name(host)).repeat(6);
+            Some(
+                json!({"code": "story", "text": text, "severity": "warning", "remedy": "weft doctor"}),
+            )
+        };
         json!({
             "name": name(host), "node": format!("n{host}"), "me": host == 0, "state": "warning",
-            "warnings": [warning], "omitted": 0,
+            "warnings": Value::from_iter(warning), "omitted": 0,
+        })
+    }
+
+    /// A single host has no fault.
+    fn health(self, project: usize) -> Value {
+        let (state, serving) = match (self.down(), project) {
+            (Some(_), 0) => ("down", 0),
+            (Some(_), 1) => ("degraded", 1),
+            _ => ("ok", 2),
+        };
+        let cause = "it exits again and again, last with status 3";
+        json!({
+            "name": format!("project-with-a-long-name-{project}/web"), "kind": "compose", "state": state, "serving": serving, "stated": 2,
+            "containers": [{"name": "web-1", "node": name(0), "ips": [], "cause": cause, "since": 1}],
+            "text": cause, "advice": "For its log, run on h0: docker logs --tail 50 web-1",
         })
     }
 
@@ -301,14 +327,4 @@ fn rule(project: usize) -> Value {
 fn event(seq: u64) -> Value {
     let text = format!("job-{seq} is attached at 10.33.0.{seq}");
     json!({"node": name(0), "node_id": "n0", "seq": seq, "time_ms": seq, "event": "container-attached", "text": text})
-}
-
-fn health(project: usize) -> Value {
-    let state = ["down", "degraded", "ok"][project.min(2)];
-    let cause = "it exits again and again, last with status 3";
-    json!({
-        "name": format!("project-with-a-long-name-{project}/web"), "kind": "compose", "state": state, "serving": 1, "stated": 2,
-        "containers": [{"name": "web-1", "node": name(0), "ips": [], "cause": cause, "since": 1}],
-        "text": cause, "advice": "For its log, run on h0: docker logs --tail 50 web-1",
-    })
 }

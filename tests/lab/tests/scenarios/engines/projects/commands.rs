@@ -132,7 +132,7 @@ fn scale_holds_while_a_dependency_is_awaited() {
     let [one, two] = &Project::on_both(&engines, "jobs", file);
     one.run("weft compose up -d db report && weft compose stop db cron")
         .ok();
-    for row in ["db h1 exited", "cron h1 exited"] {
+    for row in ["db h1 stopped", "cron h1 stopped"] {
         wait_for_row(&engines, two, row);
     }
 
@@ -222,12 +222,18 @@ fn dependency_on_another_host_is_awaited_and_never_doubled() {
     two.run("weft compose --accept second-copy up -d db").ok();
     assert_eq!(two.services(), "db web");
 
+    // `weft compose ps` still shows h2, because the layout has it.
     two.run("docker compose down -v").ok();
+    let socket = one.host.socket().display().to_string();
+    let url = "http://weft/v1/compose/projects/shop";
     engines
         .scene
         .lab
         .wait("deleted data does not count", 20, || {
-            !one.run("weft compose ps").ok().contains("h2")
+            let state = one.host.run(&["curl", "--unix-socket", &socket, url]);
+            items(&state.json()["services"])
+                .map(|row| text(&row["node"]))
+                .eq(["h1"])
         });
 }
 

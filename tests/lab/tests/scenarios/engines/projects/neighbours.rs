@@ -53,17 +53,17 @@ fn names_and_ports_of_a_stopped_project_lead_nowhere() {
         assert!(shared.contains("to service api"), "{shared}");
     }
 
-    for command in ["stop db", "rm -f db"] {
+    for (command, explanation) in [
+        ("stop db", "stopped, and no other container of stage/db"),
+        ("rm -f db", "connect to db.weft.internal"),
+    ] {
         stage.run(&format!("docker compose {command}")).ok();
         lab.wait("the cluster's db is prod's", 20, || {
             stage.finds("web", "db.weft.internal") == "prod-db"
         });
         assert_eq!([stage.finds("web", "db"), port()], ["", ""], "{command}");
-        let stopped = why(&h2, "db:80");
-        assert!(
-            stopped.stdout.contains("connect to db.weft.internal"),
-            "{stopped}"
-        );
+        let is_explained = lab.becomes_true(20, || why(&h2, "db:80").stdout.contains(explanation));
+        assert!(is_explained, "{}", why(&h2, "db:80"));
     }
     h2.weft(&["restart"]).ok();
     assert_eq!([stage.finds("web", "db"), port()], ["", ""]);

@@ -127,7 +127,7 @@ fn a_move_with_the_data_needs_no_consent_and_the_way_back_does() {
     fill_volume(one);
     one.run("weft compose stop db").ok();
     fill_volume(two);
-    wait_for_row(&engines, two, "db h1 exited");
+    wait_for_row(&engines, two, "db h1 stopped");
     says(two.run("weft compose up -d db"), "db moves from h1");
 
     one.host.weft(&["restart"]).ok();
@@ -135,7 +135,7 @@ fn a_move_with_the_data_needs_no_consent_and_the_way_back_does() {
     uses_only(&engines, two, "db-h2");
 
     two.run("docker compose stop db").ok();
-    wait_for_row(&engines, one, "db h2 exited");
+    wait_for_row(&engines, one, "db h2 stopped");
     assert_eq!(refusal(one, "up -d db"), "old-data");
     one.run("weft compose --accept old-data up -d db").ok();
     uses_only(&engines, two, "db-h1");
@@ -209,7 +209,7 @@ fn replicas_count_for_the_cluster_and_a_moved_scheduler_stays_single() {
     assert_eq!([one, two].map(running), ["cron once tunnel web web", "web"]);
 
     one.run("weft compose stop cron tunnel").ok();
-    wait_for_row(&engines, two, "cron h1 exited");
+    wait_for_row(&engines, two, "cron h1 stopped");
     two.run("weft compose up -d cron").ok();
     for part in [two, one] {
         part.run("weft compose down; weft compose up -d").ok();

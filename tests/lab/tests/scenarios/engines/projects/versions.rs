@@ -21,10 +21,14 @@ fn copy_image(from: &Project, to: &Project) {
         .ok();
 }
 
-fn has_one_version(engines: &Engines) {
+fn has_one_version(engines: &Engines, parts: [&Project; 2]) {
+    // The warning comes only after some seconds, but the table shows it at once.
+    let is_outdated = |part: &Project| {
+        has_warning(&part.host, "replica-outdated")
+            || part.run("weft compose ps").ok().contains("outdated")
+    };
     engines.scene.lab.wait("no host is outdated", 30, || {
-        [&engines.scene.h1, &engines.scene.h2].map(|host| has_warning(host, "replica-outdated"))
-            == [false; 2]
+        parts.map(is_outdated) == [false; 2]
     });
 }
 
@@ -45,7 +49,7 @@ fn host_that_misses_a_change_or_an_image_is_named_until_it_follows() {
             scope.spawn(|| part.run("PASSWORD=a weft compose up -d").ok());
         }
     });
-    has_one_version(&engines);
+    has_one_version(&engines, [one, two]);
 
     let missed = "runs an earlier version on h1 than on h2";
     says(two.run("PASSWORD=b weft compose up -d"), missed);
@@ -55,7 +59,7 @@ fn host_that_misses_a_change_or_an_image_is_named_until_it_follows() {
 
     // Only `weft compose` knows the version of a new container.
     one.run("PASSWORD=b docker compose up -d").ok();
-    has_one_version(&engines);
+    has_one_version(&engines, [one, two]);
 
     build(two);
     two.run("PASSWORD=b weft compose up -d").ok();
@@ -64,7 +68,7 @@ fn host_that_misses_a_change_or_an_image_is_named_until_it_follows() {
     copy_image(two, one);
     one.run("PASSWORD=b weft compose up -d").ok();
     one.host.weft(&["restart"]).ok();
-    has_one_version(&engines);
+    has_one_version(&engines, [one, two]);
 }
 
 #[test]
@@ -136,7 +140,7 @@ fn hosts_that_build_their_own_images_update_with_the_job_s_host_first() {
         build(part);
         part.run(&format!("{up} web")).ok();
     }
-    has_one_version(&engines);
+    has_one_version(&engines, [one, two]);
 
     build(one);
     let error = one.run(up).fails_with(1);
@@ -145,5 +149,5 @@ fn hosts_that_build_their_own_images_update_with_the_job_s_host_first() {
         build(part);
         part.run(up).ok();
     }
-    has_one_version(&engines);
+    has_one_version(&engines, [one, two]);
 }
