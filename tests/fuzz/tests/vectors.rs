@@ -378,6 +378,23 @@ fn the_started_level_follows_the_fields_of_0_7_0() {
 }
 
 #[test]
+fn the_record_of_a_container_says_how_it_has_ended() {
+    let known = read(include_str!("../../vectors/unreleased.txt"));
+    let entry = known
+        .iter()
+        .find(|entry| entry.name == "record 142")
+        .unwrap();
+    let key = &weft_model::digest::sha256(b"shop/db/0")[..12];
+    let decoded = Object::decode(Kind::INSTANCE, &NodeId([1; 32]), key, &entry.bytes());
+    let Some((Object::Instance(instance), lineage)) = decoded else {
+        panic!("{decoded:?}");
+    };
+    assert_eq!(instance.run, weft_model::objects::Run::Exited(137));
+    assert!(instance.is_server && instance.needs["migrate"]);
+    assert_eq!(Object::Instance(instance).encode(lineage), entry.bytes());
+}
+
+#[test]
 fn hosts_and_unbound_names_in_rules_are_labels_for_0_7_0() {
     let known = read(include_str!("../../vectors/unreleased.txt"));
     let entry = known
