@@ -22,6 +22,9 @@ pub(super) struct Row {
     health: Vec<ContainerHealth>,
     #[serde(skip)]
     remark: &'static str,
+    /// The containers are removed, but their host still has the data.
+    #[serde(skip)]
+    has_data: bool,
 }
 
 /// Adds the hosts whose containers are removed, although the layout has them.
@@ -75,6 +78,7 @@ fn with_health(state: &ProjectState, row: ServiceOnHost, health: &[ServiceHealth
             .cloned()
             .collect(),
         remark: remark(state, &row),
+        has_data: row.state == ServiceState::Removed && state.services.contains(&row),
         row,
     }
 }
@@ -104,6 +108,9 @@ impl Row {
             | (Some(ContainerState::Ready), ServiceState::Healthy)
             | (Some(ContainerState::Starting), ServiceState::Created)
             | (Some(ContainerState::Removed), ServiceState::Planned) => of_docker.to_string(),
+            (Some(ContainerState::Removed), ServiceState::Removed) if self.has_data => {
+                of_docker.to_string()
+            }
             (Some(ContainerState::Ready), _) => "running".to_owned(),
             (Some(state), _) => state.word().to_owned(),
         }
