@@ -7,12 +7,12 @@ mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_model::NodeId;
 use weft_model::compose::{ProjectState, ServiceOnHost};
-use weft_model::health::{ContainerHealth, ServiceHealth, ServiceKind};
+use weft_model::health::{ContainerHealth, ServiceHealth, ServiceKind, Standing};
 use weft_model::objects::{Instance, Run, Service, ServiceState};
 use weft_model::text::plain;
 use weft_model::view::{Ailments, View};
+use weft_model::{NodeId, NodeName};
 
 use crate::state::project_state;
 use crate::versions::outdated;
@@ -116,16 +116,22 @@ fn of_project(
         let clients = instances
             .iter()
             .filter(|(_, own)| own.iter().any(is_client));
+        let behind = outdated(&state, service).map(|found| found.nodes);
         let counted = Counted {
             stated: stated(&state, service, &containers),
-            is_outdated: outdated(&state, service).is_some(),
+            is_outdated: behind.is_some(),
             lacks_dependency: instances[service]
                 .iter()
                 .any(|(_, one)| one.needs.keys().any(|name| idle.contains(name))),
             needed_by: clients.map(|(name, _)| qualified(name)).collect(),
             containers,
         };
-        counted.judge(qualified(service), ServiceKind::Compose, &around)
+        let mut health = counted.judge(qualified(service), ServiceKind::Compose, &around);
+        if let Some(nodes) = behind.filter(|_| health.state == Standing::Outdated) {
+            let hosts: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
+            health.text += &format!("; an earlier one is on {}", hosts.join(" and "));
+        }
+        health
     });
     services.collect()
 }

@@ -1,4 +1,3 @@
-use weft_model::health::Standing;
 use weft_model::objects::{Liveness, Member, Turn};
 use weft_model::{AddressPlan, ClusterId, Label};
 
@@ -76,8 +75,18 @@ fn message_has_the_effect_the_cause_and_the_host_for_the_command() {
     assert_eq!(
         service(&view, "db").message(),
         "shop/db is down, which affects shop/web; shop-db-1 on h2: it ran out of memory. For its \
-         log, run on h2: docker logs --tail 50 shop-db-1"
+         log, run on h2: docker logs --tail 50 shop-db-1. To start it again, run there: docker \
+         start shop-db-1"
     );
+}
+
+#[test]
+fn advice_for_a_removed_replica_spares_its_neighbours() {
+    for (host, removes_all) in [(1, false), (2, true)] {
+        let all = [(1, "db", Run::Removed), (host, "db", Run::Running)];
+        let advice = service(&view(&all), "db").advice.unwrap();
+        assert_eq!(advice.contains("compose rm"), removes_all, "{advice}");
+    }
 }
 
 #[test]

@@ -66,11 +66,19 @@ pub(super) fn advice(service: &ServiceHealth) -> Option<String> {
     let host = &worst.node;
     let on_host = |purpose: &str, command| Some(format!("{purpose}, run on {host}: {command}"));
     let name = worst.name.as_str();
+    let mut others = service.containers.iter();
+    let has_neighbours =
+        others.any(|one| one.node == *host && one.state != ContainerState::Removed);
     match (worst.state, service.in_project()) {
         (ContainerState::Lost, _) => Some(format!(
             "Start the host {host}. If it already runs, check weft there: weft status"
         )),
         (ContainerState::Unknown, _) => None,
+        (ContainerState::Removed, Some((_, name))) if has_neighbours => Some(format!(
+            "To create the container, run in the project's directory on {host}: {}. To do without \
+             it, lower the number of containers there with weft compose scale",
+            starting(name)
+        )),
         (ContainerState::Removed, Some((_, name))) => Some(format!(
             "To create the container, run in the project's directory on {host}: {}. To do without \
              it, run in that directory on {host}: {}",
@@ -93,6 +101,11 @@ pub(super) fn advice(service: &ServiceHealth) -> Option<String> {
             "To try again and see the error",
             command!("docker start").operand(name),
         ),
+        (ContainerState::Exited, _) => Some(format!(
+            "For its log, run on {host}: {}. To start it again, run there: {}",
+            command!("docker logs --tail 50").operand(name),
+            command!("docker start").operand(name)
+        )),
         _ => on_host(
             "For its log",
             command!("docker logs --tail 50").operand(name),
