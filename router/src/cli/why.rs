@@ -84,6 +84,8 @@ fn words(why: &Why) -> String {
     if let Some(repair) = &why.repair {
         text += &match &why.repair_by {
             Some(host) => format!("\n{host} suggests this, so trust it only on {host}: {repair}"),
+            // The advice for a service consists of whole sentences.
+            None if why.fault.as_deref() == Some("container-down") => format!("\n{repair}"),
             None => format!("\nto fix it: {repair}"),
         };
     }

@@ -54,8 +54,9 @@ pub(super) fn apply(view: &View, request: &WhyRequest, trace: &mut Trace) {
         let Some(reached) = service.containers.iter().find(is_reached) else {
             continue;
         };
-        // The server's host has more to say about its listeners.
-        let fails = reached.state.is_fault() && reached.state != ContainerState::Failing;
+        // The probe shows whether such a container answers, and its host knows the listeners.
+        let may_answer = [ContainerState::Failing, ContainerState::Unhealthy];
+        let fails = reached.state.is_fault() && !may_answer.contains(&reached.state);
         trace.steps.push(match fails {
             true => failed(service, reached, Stage::Service),
             false => Stage::Service.fine(CLUSTER, service.text.clone()),
@@ -64,7 +65,7 @@ pub(super) fn apply(view: &View, request: &WhyRequest, trace: &mut Trace) {
 }
 
 /// Finds the worst container that the user may mean, unless all is well with it. A name without a
-/// project is that of the sender's, or else must be unique.
+/// project is that of the sender's. If the sender has none, the name must be unique.
 fn meant<'a>(
     all: &'a [ServiceHealth],
     typed: &str,
@@ -74,6 +75,7 @@ fn meant<'a>(
     let found = all.iter().filter_map(|service| {
         let name = service
             .in_project()
+            .filter(|(of, _)| project.is_none_or(|own| own == *of))
             .map_or(service.name.as_str(), |(_, name)| name);
         let is_named = [name, &service.name]
             .iter()
