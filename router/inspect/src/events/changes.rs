@@ -45,10 +45,13 @@ struct Container {
 }
 
 impl Container {
-    fn of(view: &View, endpoint: &Endpoint) -> Self {
+    fn of(view: &View, endpoint: &Endpoint, before: Option<&Snapshot>) -> Self {
+        // A container that stops loses its names before it leaves.
+        let earlier = before.and_then(|before| before.containers.get(&endpoint.id));
+        let earlier = earlier.filter(|_| endpoint.names.is_empty());
         Self {
             is_own: endpoint.node == view.me,
-            name: endpoint.called().to_string(),
+            name: earlier.map_or_else(|| endpoint.called().to_string(), |one| one.name.clone()),
             ip: endpoint.ip.to_string(),
             host: node_name(view, &endpoint.node).to_string(),
         }
@@ -111,7 +114,9 @@ impl Snapshot {
                 .iter()
                 .map(|row| (row.node.clone(), peer_path(row)))
                 .collect(),
-            containers: containers.map(|e| (e.id, Container::of(view, e))).collect(),
+            containers: containers
+                .map(|e| (e.id, Container::of(view, e, before)))
+                .collect(),
             nameless,
             backends: backends.collect(),
             has_withdrawn,
