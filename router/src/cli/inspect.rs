@@ -27,6 +27,8 @@ pub(super) fn service(name: &str, json: bool, client: &Client) -> anyhow::Result
     let mut in_projects = all.iter();
     match in_projects.find(|one| one.in_project().is_some_and(|(_, own)| own == name)) {
         Some(near) => bail!("there is no service {name}; did you mean {}?", near.name),
-        None => bail!("there is no service {name}; see: weft service ls"),
+        None => bail!(
+            "there is no service {name}; see: weft service ls, or for a project: weft compose ps"
+        ),
     }
 }
