@@ -261,13 +261,11 @@ impl Configured {
         restore_containers(&daemon, &config.run_dir, facts.fresh).await;
         log_warnings(&facts.lost_files);
         daemon.own_names.set(network.own_names.causes());
+        let mut warnings: Vec<_> = network.vxlan_warning.into_iter().collect();
+        warnings.extend(facts.lost_files);
+        warnings.extend(network.own_names.causes());
         let found = daemon.kernel.status().warnings.into_iter();
-        let of_vxlan = network.vxlan_warning.into_iter();
-        let warnings = of_vxlan
-            .chain(facts.lost_files)
-            .chain(network.own_names.causes())
-            .chain(found.map(DaemonWarning::Kernel))
-            .chain(name_shared(&view));
+        warnings.extend(found.map(DaemonWarning::Kernel).chain(name_shared(&view)));
 
         let summary = Summary {
             name: node_name(&view, &facts.me),
@@ -283,7 +281,7 @@ impl Configured {
             netns: facts.netns,
             pid: std::process::id(),
             starting: api::starting(&view, daemon.core.now()),
-            warnings: warnings.map(|cause| cause.to_string()).collect(),
+            warnings: warnings.iter().map(ToString::to_string).collect(),
         };
 
         Ok(Running {
