@@ -96,7 +96,8 @@ fn prepared(line: &str, body: &Value, host: &Path) -> (u16, Value) {
             "uptime_secs": 3700, "port": 6783, "range": "10.32.0.0/12", "host_ip": "10.32.0.1",
             "dns": "127.0.0.1", "netns": "weft-no-such-netns", "nodes_alive": 2, "nodes": 3,
             "endpoints_local": 1, "endpoints": 4, "services": 1, "cipher": "AES-256-GCM",
-            "held_back_by": ["gamma"], "host_changes": ["accepts in DOCKER-USER"], "warnings": ["the clock is off"]
+            "held_back_by": ["gamma"], "host_changes": ["accepts in DOCKER-USER"], "warnings": ["the clock is off"],
+            "warning_details": [{ "code": "clock", "text": "the clock is off" }]
         }),
         "GET /v1/asked" => json!({ "state_dir": host.join("state"), "run_dir": host }),
         "GET /v1/peers" | "GET /v1/names" | "GET /v1/nodes" => json!([]),
