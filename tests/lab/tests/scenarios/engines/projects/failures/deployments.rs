@@ -12,6 +12,9 @@ const COMMANDS: [&str; 5] = [
     "weft restart",
 ];
 
+/// Time between two rounds of deployments.
+const OPERATION: Duration = Duration::from_secs(300);
+
 fn deploy_for(time: Duration) {
     let shop = Shop::start("failures-none");
     let end = Instant::now() + time;
@@ -52,6 +55,7 @@ fn deploy_for(time: Duration) {
             println!("{release} rounds without a warning");
             return;
         }
+        std::thread::sleep(OPERATION.min(end - Instant::now()));
     }
 }
 
