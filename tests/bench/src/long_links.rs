@@ -10,16 +10,8 @@ use crate::pair::{End, Pair};
 use crate::report::{Rank, Results};
 use crate::tunnels::{kernel, weft, wireguard};
 
-const LONG: Link = Link {
-    delay_millis: 40,
-    loss_per_mille: 0,
-    mbit: 1000,
-};
-const LOSSY: Link = Link {
-    loss_per_mille: 1,
-    ..LONG
-};
-const SLOW: Link = Link { mbit: 50, ..LONG };
+const LONG: Link = Link::clean(40, 1000);
+const SLOW: Link = Link::clean(40, 50);
 /// Time for TCP's slow start.
 const WARM_UP: Duration = Duration::from_secs(2);
 
@@ -49,23 +41,19 @@ pub(crate) const LONG_LINKS: Contest = Contest {
         Metric {
             name: "long",
             rows: &[
-                higher("1 Gbit/s: one TCP stream, Mbit/s"),
+                higher("1 Gbit/s: a CUBIC stream, Mbit/s"),
+                lower("a request beside it, ms"),
+                higher("a BBR stream, Mbit/s"),
                 lower("a request beside it, ms"),
             ],
             take: |pair, time| over(LONG, pair, time),
         },
         Metric {
-            name: "lossy",
-            rows: &[
-                higher("1 Gbit/s, 0.1 % loss: one TCP stream, Mbit/s"),
-                lower("a request beside it, ms"),
-            ],
-            take: |pair, time| over(LOSSY, pair, time),
-        },
-        Metric {
             name: "slow",
             rows: &[
-                higher("50 Mbit/s: one TCP stream, Mbit/s"),
+                higher("50 Mbit/s: a CUBIC stream, Mbit/s"),
+                lower("a request beside it, ms"),
+                higher("a BBR stream, Mbit/s"),
                 lower("a request beside it, ms"),
             ],
             take: |pair, time| over(SLOW, pair, time),
@@ -78,8 +66,12 @@ pub(crate) const LONG_LINKS: Contest = Contest {
 
 fn over(link: Link, pair: &Pair, time: Duration) -> Vec<Value> {
     let _link = pair.hosts[0].behind(link);
-    let (stream, rate) = during_stream(pair, WARM_UP, time, || requests(pair, time));
-    vec![stream, Value(rate.0.map(|rate| 1e3 / rate))]
+    let with = |congestion| {
+        let flags = ["--congestion", congestion];
+        let (stream, rate) = during_stream(pair, &flags, WARM_UP, time, || requests(pair, time));
+        [stream, Value(rate.0.map(|rate| 1e3 / rate))]
+    };
+    ["cubic", "bbr"].map(with).concat()
 }
 
 /// Returns a table with the time of the first ping from a container of `host` to each of `targets`,

@@ -111,7 +111,7 @@ pub(crate) const UDP_BESIDE: Metric = Metric {
     ],
     take: |pair, time| {
         let datagrams = || Value(udp(pair, time, 64));
-        let (stream, datagrams) = during_stream(pair, Duration::ZERO, time, datagrams);
+        let (stream, datagrams) = during_stream(pair, &[], Duration::ZERO, time, datagrams);
         vec![datagrams, stream]
     },
 };
@@ -135,7 +135,7 @@ pub(crate) const RTT: Metric = Metric {
 pub(crate) const RTT_LOAD: Metric = Metric {
     name: "rtt-load",
     rows: &[lower("round trip during one TCP stream, ms")],
-    take: |pair, time| vec![during_stream(pair, Duration::ZERO, time, || ping(pair, time)).1],
+    take: |pair, time| vec![during_stream(pair, &[], Duration::ZERO, time, || ping(pair, time)).1],
 };
 pub(crate) const REQUESTS: Metric = Metric {
     name: "requests",
@@ -199,7 +199,7 @@ fn udp_runs(pair: &Pair, time: Duration) -> Option<f64> {
     Some(number("came")? / number("millis")?)
 }
 
-fn iperf(pair: &Pair, time: Duration, flags: &[&str]) -> Json {
+pub(crate) fn iperf(pair: &Pair, time: Duration, flags: &[&str]) -> Json {
     let output = try_iperf(pair, time, flags);
     match output["error"].as_str() {
         // iperf3 stops if the first datagram exceeds the path MTU; later ones are fragmented.
@@ -265,6 +265,7 @@ pub(crate) fn visits(near: &End, address: &str, time: Duration) -> Value {
 /// stream's Mbit/s after the warm-up, and the measured value.
 pub(crate) fn during_stream(
     pair: &Pair,
+    flags: &[&str],
     warm_up: Duration,
     time: Duration,
     measure: impl FnOnce() -> Value,
@@ -273,7 +274,7 @@ pub(crate) fn during_stream(
     std::thread::scope(|scope| {
         let stream = scope.spawn(|| {
             let omit = warm_up.as_secs().to_string();
-            let flags = ["--omit", &omit, "--port", BESIDE];
+            let flags = [&["--omit", &omit, "--port", BESIDE], flags].concat();
             iperf(pair, time + 2 * margin, &flags)
         });
         std::thread::sleep(warm_up + margin);

@@ -14,14 +14,38 @@ use crate::host::Host;
 pub struct Link {
     pub delay_millis: u32,
     pub loss_per_mille: u32,
+    /// Number of frames that are lost in a row.
+    pub burst: u32,
     pub mbit: u32,
+    /// Frames beyond the rate are dropped instead of queued.
+    pub is_policed: bool,
+}
+
+impl Link {
+    /// A link without loss.
+    pub const fn clean(delay_millis: u32, mbit: u32) -> Self {
+        Self {
+            delay_millis,
+            loss_per_mille: 0,
+            burst: 1,
+            mbit,
+            is_policed: false,
+        }
+    }
+
+    pub const fn losing(self, loss_per_mille: u32) -> Self {
+        Self {
+            loss_per_mille,
+            ..self
+        }
+    }
 }
 
 /// Dropping this connects the host directly again.
 #[derive(Debug)]
 pub struct LongLink {
     host: Host,
-    _forwarder: Spawned,
+    forwarder: Option<Spawned>,
 }
 
 impl Host {
@@ -61,8 +85,25 @@ impl Host {
                 ])
                 .ok();
         }
-        let [delay, loss, mbit] =
-            [link.delay_millis, link.loss_per_mille, link.mbit].map(|n| n.to_string());
+        let forwarder = self.forward(link);
+        router
+            .ip(&["link", "set", &self.router_interface(), "master", "br-link"])
+            .ok();
+        LongLink {
+            host: self.clone(),
+            forwarder: Some(forwarder),
+        }
+    }
+
+    fn forward(&self, link: Link) -> Spawned {
+        let router = &self.subnet().netns;
+        let [delay, loss, burst, mbit] = [
+            link.delay_millis,
+            link.loss_per_mille,
+            link.burst,
+            link.mbit,
+        ]
+        .map(|n| n.to_string());
         let argv = router.enter(&[
             &Host::binary("lab-tool"),
             "link",
@@ -70,17 +111,21 @@ impl Host {
             "far-end",
             &delay,
             &loss,
+            &burst,
             &mbit,
+            if link.is_policed { "police" } else { "queue" },
         ]);
         let mut forwarder = Spawned::start(&argv, &[], &self.dir().join("link"));
         forwarder.wait_for("ready", Duration::from_secs(10));
-        router
-            .ip(&["link", "set", &self.router_interface(), "master", "br-link"])
-            .ok();
-        LongLink {
-            host: self.clone(),
-            _forwarder: forwarder,
-        }
+        forwarder
+    }
+}
+
+impl LongLink {
+    /// Gives the link other properties. It loses its frames for a moment.
+    pub fn change(&mut self, link: Link) {
+        self.forwarder = None;
+        self.forwarder = Some(self.host.forward(link));
     }
 }
 

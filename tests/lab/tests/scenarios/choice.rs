@@ -150,11 +150,7 @@ fn prefer_uses_nearby_backends_first() {
         lab.host("h3", &here),
     ];
     // The subnets suggest the opposite of the round trips.
-    let _far = hosts[2].behind(Link {
-        delay_millis: 40,
-        loss_per_mille: 0,
-        mbit: 100,
-    });
+    let _far = hosts[2].behind(Link::clean(40, 100));
     lab.cluster(&hosts);
     let [h1, h2, h3] = &hosts;
     let [one, two, three] = hosts

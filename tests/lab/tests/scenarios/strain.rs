@@ -16,11 +16,7 @@ fn a_delay_of_a_second_is_shown_as_such_and_not_as_loss() {
     let server = h2.serve("server", &[]);
     let _traffic = hold(&h1, [&client, &server], 3, 30);
 
-    let _link = h2.behind(Link {
-        delay_millis: 500,
-        loss_per_mille: 0,
-        mbit: 100,
-    });
+    let _link = h2.behind(Link::clean(500, 100));
     lab.wait("the figures are true", 60, || {
         let peer = h1.only_peer();
         let paths = peer["paths"].as_array().unwrap();

@@ -16,6 +16,8 @@ use crate::{Dice, Result, say};
 
 /// Frames that would wait longer for the link are dropped.
 const MAX_QUEUE: Duration = Duration::from_millis(100);
+/// A policer passes what the link carries in this time at once.
+const POLICER_BURST: Duration = Duration::from_millis(20);
 
 /// A frame, and when it arrives at the other end.
 type InFlight = (Instant, Vec<u8>);
@@ -24,7 +26,11 @@ type InFlight = (Instant, Vec<u8>);
 struct Direction {
     delay: Duration,
     loss_per_mille: u64,
+    burst: u64,
+    /// Frames of the present burst that are still to be lost.
+    losing: u64,
     mbit: u64,
+    is_policed: bool,
     dice: Dice,
     /// When all queued frames will have entered the link.
     free_at: Instant,
@@ -33,12 +39,23 @@ struct Direction {
 impl Direction {
     /// When a frame of this length arrives, unless it is dropped.
     fn arrival(&mut self, now: Instant, length: usize) -> Option<Instant> {
-        if self.free_at > now + MAX_QUEUE || self.dice.next() % 1000 < self.loss_per_mille {
+        if self.losing == 0 && self.dice.next() % (1000 * self.burst) < self.loss_per_mille {
+            self.losing = self.burst;
+        }
+        let is_lost = self.losing > 0;
+        self.losing = self.losing.saturating_sub(1);
+
+        let limit = if self.is_policed {
+            POLICER_BURST
+        } else {
+            MAX_QUEUE
+        };
+        if is_lost || self.free_at > now + limit {
             return None;
         }
         self.free_at =
             self.free_at.max(now) + Duration::from_nanos(length as u64 * 8000 / self.mbit);
-        Some(self.free_at + self.delay)
+        Some(if self.is_policed { now } else { self.free_at } + self.delay)
     }
 
     fn receive(mut self, mut from: &Socket, link: &Sender<InFlight>) {
@@ -62,21 +79,24 @@ fn deliver(link: Receiver<InFlight>, to: &Socket) {
 }
 
 /// Forwards frames between the devices until the process is ended.
-pub(super) fn forward(
-    devices: [&str; 2],
-    millis: u64,
-    loss_per_mille: u64,
-    mbit: u64,
-) -> Result<()> {
+pub(super) fn forward(devices: [&str; 2], properties: &[&str]) -> Result<()> {
+    let [millis, loss_per_mille, burst, mbit, excess] = *properties else {
+        return Err("a link has five properties".into());
+    };
+    let (millis, loss_per_mille) = (millis.parse()?, loss_per_mille.parse()?);
+    let (burst, mbit) = (burst.parse()?, mbit.parse()?);
     let (one, other) = (open(devices[0])?, open(devices[1])?);
     std::thread::scope(|scope| {
-        for (from, to) in [(&one, &other), (&other, &one)] {
+        for (from, to, salt) in [(&one, &other, 1 << 40), (&other, &one, 1 << 50)] {
             let direction = Direction {
                 delay: Duration::from_millis(millis),
                 loss_per_mille,
+                burst,
+                losing: 0,
                 mbit,
+                is_policed: excess == "police",
                 // Each round of a benchmark loses other frames.
-                dice: Dice(std::process::id().into()),
+                dice: Dice(u64::from(std::process::id()) + salt),
                 free_at: Instant::now(),
             };
             let (entry, exit) = channel();

@@ -76,6 +76,28 @@ pub(super) fn visit(to: SocketAddr, millis: u64) -> Result<()> {
     Ok(())
 }
 
+/// Times connections from their first packet to the server's answer. None waits for another.
+pub(super) fn arrive(to: SocketAddr, count: usize) -> Result<()> {
+    let visit = move || {
+        let start = Instant::now();
+        // A connection that fails counts with the time that it took.
+        if let Ok(mut stream) = connect(to, None, Duration::from_secs(5)) {
+            let _ = stream.read_to_end(&mut Vec::new());
+        }
+        start.elapsed().as_micros()
+    };
+    let clients = Vec::from_iter((0..count).map(|_| {
+        std::thread::sleep(Duration::from_millis(10));
+        std::thread::spawn(visit)
+    }));
+
+    let mut times = Vec::from_iter(clients.into_iter().flat_map(|client| client.join()));
+    times.sort_unstable();
+    let [median, p99] = [50, 99].map(|percent| times[times.len() * percent / 100]);
+    say(&format!("median {median} p99 {p99}"));
+    Ok(())
+}
+
 /// Closes every connection at once, so that the client's port is free again immediately.
 pub(super) fn host(port: u16) -> Result<()> {
     let listener = dual_stack(Type::STREAM, port)?;

@@ -72,7 +72,9 @@ const USAGE: &str = "usage:
   lab-tool pace ADDR:PORT MILLIS                the same with pauses of 2 ms; prints `mean MICROS p99 MICROS`
   lab-tool bare DEVICE ADDR:PORT                a tunnel from a new TUN device to the same program there, not encrypted
   lab-tool echo PORT                            answers those of `request`
-  lab-tool link DEVICE DEVICE MILLIS LOSS MBIT  forwards frames in both directions, with a delay, a loss per mille and a rate
+  lab-tool link DEVICE DEVICE MILLIS LOSS BURST MBIT queue|police
+                                                forwards frames in both directions, with a delay, a loss per mille and a rate
+  lab-tool arrive ADDR:PORT N                   N connections to `host`, one every 10 ms; prints `median MICROS p99 MICROS`
   lab-tool web NAME PORT FILE                   HTTP, ends gracefully on SIGTERM; /ready answers 503 while FILE is there
   lab-tool surf ADDR:PORT N MILLIS              N visitors who keep their connections to `web` and N who don't, one request
                                                 every so often each, for ever; prints `asked N failed M` as it goes
@@ -168,15 +170,11 @@ fn run(words: &[&str]) -> Result<()> {
         ["runs", to, length, millis] => runs::send(to.parse()?, length.parse()?, millis.parse()?),
         ["take-runs", port] => runs::take(port.parse()?),
         ["request", to, millis] => load::request(to.parse()?, millis.parse()?),
+        ["arrive", to, count] => load::arrive(to.parse()?, count.parse()?),
         ["pace", to, millis] => load::pace(to.parse()?, millis.parse()?),
         ["bare", device, peer] => bare::tunnel(device, peer.parse()?),
         ["echo", port] => load::echo(port.parse()?),
-        ["link", from, to, millis, per_mille, mbit] => link::forward(
-            [from, to],
-            millis.parse()?,
-            per_mille.parse()?,
-            mbit.parse()?,
-        ),
+        ["link", from, to, rest @ ..] => link::forward([from, to], rest),
         ["host", port] => load::host(port.parse()?),
         ["flood", to, kind, from, rate, millis, rest @ ..] => {
             let aside = flag(rest, "--aside").map(str::parse).transpose()?;
