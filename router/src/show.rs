@@ -22,6 +22,7 @@ use weft_model::objects::{
     Liveness, NameRow, NetworkRow, NetworkView, NodeRow, PUBLISH_LABEL, PortReservation, Presence,
     is_interpreted, is_plain_label,
 };
+use weft_model::repair::RepairState;
 use weft_model::underlay::{Offload, OffloadState};
 use weft_model::{Label, command};
 
@@ -216,7 +217,8 @@ pub(crate) fn peers(rows: &[PeerRow], wide: bool) -> String {
     };
 
     let reasons: String = rows.iter().filter_map(why_not_better).collect();
-    let mut reasons = reasons + &carriers(rows);
+    let losses: String = rows.iter().filter_map(link_loss).collect();
+    let mut reasons = reasons + &losses + &carriers(rows);
     if !wide {
         reasons.extend(rows.iter().filter_map(unusual));
     }
@@ -225,6 +227,25 @@ pub(crate) fn peers(rows: &[PeerRow], wide: bool) -> String {
     } else {
         format!("{text}\n{reasons}")
     }
+}
+
+/// The loss of the traffic to a peer, unless it is negligible, and the state of its repair.
+fn link_loss(row: &PeerRow) -> Option<String> {
+    let link = row.link.as_ref()?;
+    let repair = match link.repair {
+        RepairState::NotNeeded => return None,
+        RepairState::On => format!(
+            "{:.2} % stayed lost after weft's repair, which has sent {} of parity",
+            link.remaining_loss_percent,
+            bytes(row.parity_bytes)
+        ),
+        _ if link.loss_percent < 0.1 => return None,
+        _ => link.repair_why.clone(),
+    };
+    Some(format!(
+        "the link has lost {:.2} % of the recent packets to {}; {repair}\n",
+        link.loss_percent, row.name
+    ))
 }
 
 /// Kind of key exchange that protects the packets to a peer.
@@ -314,7 +335,8 @@ pub(crate) fn paths(row: &PeerRow) -> String {
         ]
     });
     let paths = table(&head, cells).unwrap_or_else(|| "no address is known".to_owned());
-    format!("{headline}\n\n{paths}")
+    let loss = link_loss(row).unwrap_or_default();
+    format!("{headline}\n{loss}\n{paths}")
 }
 
 fn own_ports(udp: u16, tcp: Option<u16>) -> String {

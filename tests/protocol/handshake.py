@@ -105,7 +105,7 @@ class Handshake(ABC):
     def _negotiate_cipher(self, response: Reader) -> str:
         version, cipher, framing = response.be(1), response.varint(), response.varint()
         response.take(3)  # plain_vxlan, esp, relay
-        require((version, framing) == (1, 3) and cipher < len(CIPHERS), "unknown capabilities")
+        require((version, framing & 3) == (1, 3) and cipher < len(CIPHERS), "unknown capabilities")
         return AES if CIPHERS[cipher] == self.attempt.preferred_cipher == AES else CHACHA
 
 

@@ -163,6 +163,7 @@ fn session(me: NodeId, n: u8) -> (PeerEntry, Vec<Vec<u8>>) {
         transport: Some(Arc::new(near)),
         path: Some(peer(n).into()),
         transit: None,
+        protection: None,
         // The packets' source addresses.
         prefixes: vec!["10.32.0.0/16".parse().unwrap()],
         mtu: Some(1380),

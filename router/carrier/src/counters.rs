@@ -153,6 +153,7 @@ pub(crate) struct Traffic {
     pub(crate) tx_bytes: AtomicU64,
     pub(crate) rx_packets: AtomicU64,
     pub(crate) rx_bytes: AtomicU64,
+    parity_bytes: AtomicU64,
     pub(crate) drops: Drops,
 }
 
@@ -160,6 +161,10 @@ impl Traffic {
     pub(crate) fn sent(&self, packets: u64, bytes: u64) {
         self.tx_packets.fetch_add(packets, Ordering::Relaxed);
         self.tx_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn sent_parity(&self, bytes: usize) {
+        self.parity_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     pub(crate) fn received(&self, bytes: usize) {
@@ -182,6 +187,7 @@ impl Traffic {
             tx_bytes: self.tx_bytes.load(Ordering::Relaxed),
             rx_packets: self.rx_packets.load(Ordering::Relaxed),
             rx_bytes: self.rx_bytes.load(Ordering::Relaxed),
+            parity_bytes: self.parity_bytes.load(Ordering::Relaxed),
         }
     }
 }
@@ -196,6 +202,8 @@ pub struct PeerTraffic {
     /// Authentic packets with a source address of the peer.
     pub rx_packets: u64,
     pub rx_bytes: u64,
+    /// Datagrams with parity that were sent to the peer.
+    pub parity_bytes: u64,
     /// Dropped packets to and from the peer, by reason.
     pub drops: Vec<(Dropped, u64)>,
     /// Whether runs are sent to the peer. [`Counters`] shows which offloads are off for the whole

@@ -92,6 +92,7 @@ impl<Half> Side<Half> {
                 transport: Some(transport.clone()),
                 path: Some(path.into()),
                 transit: None,
+                protection: None,
                 prefixes: vec![AddressPlan::DEFAULT_RANGE],
                 mtu: Some(mtu),
             }],

@@ -6,6 +6,7 @@ pub(crate) mod ecn;
 pub(crate) mod fragments;
 pub(crate) mod inner;
 pub(crate) mod offload;
+pub(crate) mod parity;
 pub(crate) mod parts;
 pub(crate) mod run;
 pub(crate) mod segment;

@@ -8,6 +8,7 @@ pub(crate) mod inbound;
 pub(crate) mod limit;
 pub(crate) mod outbound;
 pub(crate) mod relay;
+pub(crate) mod repair;
 pub(crate) mod route;
 pub(crate) mod shared;
 pub(crate) mod table;

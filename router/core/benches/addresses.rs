@@ -138,6 +138,7 @@ fn member() -> Node {
         tcp_port: None,
         relay: true,
         detours: true,
+        repair: true,
         trusted_subnets: Vec::new(),
         esp: weft_core::carriers::Esp::Unasked,
         vm: weft_core::vm::VmGeneration::default(),

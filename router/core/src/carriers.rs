@@ -75,6 +75,8 @@ pub struct Facts {
     pub path_mtu: Option<u16>,
     /// An earlier known peer has the same MAC address.
     pub mac_taken: bool,
+    /// The link needs a repair, which only `udp` has.
+    pub needs_udp: bool,
 }
 
 /// Addresses for VXLAN between two hosts, and its encryption.
@@ -137,6 +139,9 @@ fn plain_ends(trusted: &[IpNet], facts: &Facts) -> Result<Ends, Why> {
 fn pair(facts: &Facts) -> Result<Ends, Why> {
     if facts.mac_taken {
         return Err(Why::MacTaken);
+    }
+    if facts.needs_udp {
+        return Err(Why::Repaired);
     }
     let (Some(path), Some(source), Some(_)) = (facts.path, facts.source, facts.path_mtu) else {
         return Err(Why::NoPath);

@@ -27,6 +27,7 @@ mod knock;
 mod link;
 mod links;
 mod noise;
+mod receipt;
 mod refusal;
 mod registry;
 mod relay;
@@ -47,7 +48,7 @@ use crate::secrets::Secrets;
 use crate::vm::VmGeneration;
 use cookie::{Gate, Keyring};
 use drops::{DropReason, Drops};
-use handshake::{Capabilities, Context};
+use handshake::{Capabilities, Context, PARITY, RECEIPTS};
 use hybrid::EarlyShares;
 use knock::Knocks;
 use link::{Action, Link};
@@ -57,6 +58,7 @@ use registry::Registry;
 use timers::{KEEPALIVE_UNANSWERED, POLL, keepalive_idle};
 use weft_model::objects::Level;
 use weft_model::path::{Path, PathInfo};
+use weft_model::repair::LinkLoss;
 use weft_model::underlay::UnderlayAddr;
 use weft_model::wire;
 use weft_model::wire::{DataHeader, DatagramType, FrameKind, MAX_CONTROL, Message};
@@ -65,6 +67,7 @@ use weft_model::{Generation, NodeId, Now};
 pub(crate) use events::Probe;
 pub use events::{Frame, SessionConfig, SessionEvent, SessionInfo, Trust};
 pub(crate) use link::MAX_SESSIONS;
+pub(crate) use receipt::ReceiptMessage;
 
 /// Most handshakes in progress, in both directions.
 pub const MAX_HALF_OPEN: usize = 1024;
@@ -265,6 +268,7 @@ impl Sessions {
     pub(crate) fn on_traffic(&mut self, peer: &NodeId, packets: u64, bytes: u64) {
         if let Some(link) = self.links.get_mut(peer) {
             link.paths.on_traffic(packets, bytes);
+            link.repair.on_kernel_traffic(bytes);
         }
     }
 
@@ -455,7 +459,10 @@ impl Sessions {
                 peer: link.peer,
                 path: link.paths.current(),
                 transit: link.paths.transit(),
-                lasting_loss: link.paths.lasting_loss(),
+                lasting_loss: link.lasting_loss(),
+                protection: link.repair.protection(),
+                repair: link.repair.state(),
+                needs_udp: link.repair.needs_udp(),
                 rtt: link.paths.rtt().smoothed(),
                 mtu: link.inner_mtu(),
                 path_mtu: link.paths.mtu(),
@@ -480,9 +487,14 @@ impl Sessions {
     }
 
     /// Known paths to `peer`.
-    pub fn paths(&self, peer: &NodeId) -> Vec<PathInfo> {
+    pub fn paths(&self, now: Now, peer: &NodeId) -> Vec<PathInfo> {
         let link = self.links.get(peer);
-        link.map(|link| link.paths.list()).unwrap_or_default()
+        link.map(|link| link.paths.list(now)).unwrap_or_default()
+    }
+
+    /// Loss of the recent datagrams to `peer`.
+    pub(crate) fn link_loss(&self, now: Now, peer: &NodeId) -> Option<LinkLoss> {
+        self.links.get(peer)?.repair.losses().shown(now)
     }
 
     /// Ends all paths through a relay that has no session any more.
@@ -546,11 +558,14 @@ impl Sessions {
     }
 
     fn capabilities(&self) -> Capabilities {
+        let basic = Capabilities::new(self.config.cipher);
+        let parity = if self.config.repair { PARITY } else { 0 };
         Capabilities {
+            framing: basic.framing | RECEIPTS | parity,
             plain_vxlan: !self.registry.trusted.is_empty(),
             esp: self.config.esp,
             relay: self.config.relay,
-            ..Capabilities::new(self.config.cipher)
+            ..basic
         }
     }
 
@@ -561,6 +576,8 @@ impl Sessions {
         self.registry.measuring.trials = trials.count();
 
         let mut links: Vec<&mut Link> = self.links.active_mut().collect();
+        self.registry.measuring.uplink_delay =
+            link::uplink_delay(now, &mut links, &mut self.registry, out);
         self.polls = self.polls.wrapping_add(1);
         let first = self.polls % links.len().max(1);
         links.rotate_left(first);
@@ -616,10 +633,15 @@ impl Sessions {
         link.challenge(now, from, registry, out);
 
         match FrameKind::of(kind) {
-            Some(FrameKind::Probe) => {
-                let probe = Probe::parse(body).ok_or(DropReason::BadFrame)?;
-                link.on_probe(now, from, probe, registry, out);
-            }
+            Some(FrameKind::Probe) => match Probe::parse(body) {
+                Some(probe) => link.on_probe(now, from, probe, registry, out),
+                None => {
+                    let message = ReceiptMessage::parse(body).ok_or(DropReason::BadFrame)?;
+                    link.on_receipt_message(now, local_index, message, registry, out);
+                }
+            },
+            // Only the carrier has the datagrams that it protects.
+            Some(FrameKind::Parity) => {}
             Some(FrameKind::Control) => {
                 let message = decode_control(body)?;
                 link.on_used(now);

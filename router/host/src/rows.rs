@@ -7,13 +7,14 @@ use weft_carrier::{Counters, Dropped, PeerTraffic};
 use weft_kernel::CarrierTraffic;
 use weft_life::Attachments;
 use weft_model::carrier::{Carrier, VxlanView, Why};
-use weft_model::control::{FastPathCounters, PathRow, PeerRow};
+use weft_model::control::{FastPathCounters, LinkRow, PathRow, PeerRow};
 use weft_model::layout::{peer_mac, vxlan_mac};
 use weft_model::objects::{
     BackendRow, Condition, DETAILS_LABEL, Endpoint, EndpointRow, HealthState, NameRow, NetworkRow,
     NetworkView, NodeRow, SERVICE_TAG_LABEL, Service, ServiceRow, WEFT_PREFIX,
 };
 use weft_model::path::{Path, PathState};
+use weft_model::repair::RepairState;
 use weft_model::underlay::{Offload, OffloadState, UnderlayAddr};
 use weft_model::view::{Admitted, PeerView, View, node_name};
 use weft_model::{Label, NodeId};
@@ -260,6 +261,8 @@ pub fn peers(view: &View, known: &[PeerView], counters: &Counters) -> Vec<PeerRo
                 relay: path.and_then(Path::relay).map(|by| node_name(view, &by)),
                 detour: peer.and_then(|p| detour(p, &paths)),
                 lasting_loss_percent: peer.and_then(|p| p.lasting_loss),
+                link: peer.and_then(link),
+                parity_bytes: traffic.map_or(0, |t| t.parity_bytes),
                 rtt_ms: peer
                     .and_then(|p| p.rtt_micros)
                     .map(|micros| micros as f64 / 1000.0),
@@ -324,6 +327,20 @@ pub fn add_vxlan(
         row.rx_packets += traffic.rx_packets;
         row.rx_bytes += traffic.rx_bytes;
     }
+}
+
+fn link(peer: &PeerView) -> Option<LinkRow> {
+    let loss = peer.link_loss?;
+    let percent = |ppm: u32| f64::from(ppm / 10) / 1000.0;
+    let remaining = loss
+        .remaining_ppm
+        .filter(|_| peer.repair == RepairState::On);
+    Some(LinkRow {
+        loss_percent: percent(loss.lost_ppm),
+        remaining_loss_percent: percent(remaining.unwrap_or(loss.lost_ppm)),
+        repair: peer.repair,
+        repair_why: peer.repair.to_string(),
+    })
 }
 
 /// Describes the flaw of the first avoided path.

@@ -162,6 +162,8 @@ pub enum Why {
     Trying,
     /// Probes don't reach the peer.
     NoAnswer,
+    /// The link loses packets, and only `udp` can repair that.
+    Repaired,
 }
 
 impl fmt::Display for Why {
@@ -180,6 +182,7 @@ impl fmt::Display for Why {
                 "encrypted by the kernel (ESP inside UDP, because of a NAT), because both hosts \
                  are configured for it"
             ),
+            Why::Repaired => write!(f, "the link loses packets, and only udp can repair that"),
             Why::NoPath => write!(f, "no session yet"),
             Why::NoTrustedSubnet => write!(f, "this host lists no trusted subnet"),
             Why::PeerListsNone => write!(f, "the peer lists no trusted subnet"),

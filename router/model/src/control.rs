@@ -330,6 +330,12 @@ pub struct PeerRow {
     /// Lasting loss that no other path avoids.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lasting_loss_percent: Option<u8>,
+    /// Loss of the recent traffic to the peer; absent if it is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<LinkRow>,
+    /// Bytes of parity that were sent to repair the link.
+    #[serde(default)]
+    pub parity_bytes: u64,
     /// Round-trip time in milliseconds.
     pub rtt_ms: Option<f64>,
     /// Age of the session's keys in seconds.
@@ -370,6 +376,17 @@ pub struct PeerRow {
     /// the path permits).
     #[serde(default)]
     pub source_ports: u8,
+}
+
+/// Loss on the link to a peer, in the direction of the peer.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct LinkRow {
+    pub loss_percent: f64,
+    /// Loss after the repair. Without a repair, it is the link's loss.
+    pub remaining_loss_percent: f64,
+    pub repair: crate::repair::RepairState,
+    /// The same as text.
+    pub repair_why: String,
 }
 
 /// Packets that the kernel forwarded directly. A super-packet counts as one.

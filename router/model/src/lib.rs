@@ -41,6 +41,7 @@ mod proto;
 pub mod public;
 pub mod reach;
 pub mod refusals;
+pub mod repair;
 pub mod routing;
 pub mod rule_advice;
 mod secret;

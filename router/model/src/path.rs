@@ -62,6 +62,17 @@ pub enum PathState {
     AlsoLossy,
     /// It is the current one despite a lasting loss, because detours are off.
     Kept,
+    /// It lacks the current path's flaw, but would be worse in this respect.
+    Worse(Drawback),
+}
+
+/// The reason against a path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Drawback {
+    /// Requests take longer.
+    Slower,
+    /// Transfers get less.
+    Narrower,
 }
 
 /// The reason for a detour, as it was measured when the path was left.
@@ -97,6 +108,8 @@ impl std::fmt::Display for PathState {
             PathState::NotFaster => "works, but is not much faster than the one in use",
             PathState::OnTrial => "better than the one in use; will be used if it is reliable",
             PathState::AlsoLossy => "loses packets too",
+            PathState::Worse(Drawback::Slower) => "works, but requests would take longer on it",
+            PathState::Worse(Drawback::Narrower) => "works, but transfers were slower on it",
             PathState::Kept => {
                 "in use despite its loss; to allow detours: weft config set detours true"
             }

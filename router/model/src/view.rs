@@ -30,6 +30,7 @@ use crate::objects::{
 };
 use crate::path::{Path, PathInfo};
 use crate::public::is_public;
+use crate::repair::{LinkLoss, RepairState};
 use crate::sorted_diff::{Change, differing};
 use crate::underlay::Scope;
 use crate::waits::{Usage, Wait};
@@ -64,6 +65,9 @@ pub struct PeerView {
     /// Loss in percent that no other path avoids.
     #[serde(default)]
     pub lasting_loss: Option<u8>,
+    /// `None` if no recent datagrams were counted.
+    pub link_loss: Option<LinkLoss>,
+    pub repair: RepairState,
 }
 
 /// Everything that a node knows and that is visible.

@@ -35,9 +35,12 @@
 //!   packet that is too long for the path.
 //! * 5, group: id u32, part u8, number of parts u8, flags u8 (1 partial), a part of a multicast or
 //!   broadcast packet.
+//! * 6, parity: first counter u64, number of shards u8, index u8, part u8, length of the bitmap
+//!   u8, bitmap of the block's counters, a shard or half of it.
 //! * 16, control: a bincode [`Message`]; in a joining node's session a `JoinMessage`.
 //! * 17, probe: an echo request has flag 0, nonce u64, padding. An echo reply has flag 1, nonce
-//!   u64, and the source of the request: u16 port, 4 or 16 bytes of address, or nothing.
+//!   u64, and the source of the request: u16 port, 4 or 16 bytes of address, or nothing. Flag 2
+//!   requests a receipt for a range of counters, and flag 3 is the receipt.
 //! * 18, relay: number of relays so far u8, first 8 bytes of the recipient's id, a whole datagram
 //!   for it.
 //!
@@ -144,6 +147,8 @@ pub enum FrameKind {
     Fragment = 4,
     /// A part of a container's multicast or broadcast packet.
     Group = 5,
+    /// Reed-Solomon parity of earlier datagrams.
+    Parity = 6,
     Control = 16,
     /// An echo request or reply.
     Probe = 17,
@@ -160,6 +165,7 @@ impl FrameKind {
             3 => Some(Self::Partial),
             4 => Some(Self::Fragment),
             5 => Some(Self::Group),
+            6 => Some(Self::Parity),
             16 => Some(Self::Control),
             17 => Some(Self::Probe),
             18 => Some(Self::Relay),

@@ -110,8 +110,8 @@ mod tests {
         let flags = up.get_arguments().filter_map(|arg| arg.get_long());
         for flag in flags.filter(|flag| !once.contains(flag) && *flag != "config") {
             let value = match flag {
-                "no-relay" | "no-detours" | "no-local-discovery" | "respect-firewall"
-                | "log-json" | "docker-api" | "kube-proxy" => "true",
+                "no-relay" | "no-detours" | "no-repair" | "no-local-discovery"
+                | "respect-firewall" | "log-json" | "docker-api" | "kube-proxy" => "true",
                 "range" | "trusted-subnet" => "10.64.0.0/12",
                 "advertise" => "192.0.2.7",
                 "metrics" => "127.0.0.1:9783",

@@ -81,6 +81,7 @@ impl Host {
             tcp_port: None,
             relay: true,
             detours: true,
+            repair: true,
             trusted_subnets: Vec::new(),
             esp: weft_core::carriers::Esp::Unasked,
             vm: weft_core::vm::VmGeneration::default(),

@@ -129,6 +129,8 @@ impl Shell {
             tcp_port: None,
             relay: true,
             detours: true,
+            // The simulator has no carrier that would send the parity.
+            repair: false,
             trusted_subnets: Vec::new(),
             esp: weft_core::carriers::Esp::Unasked,
             vm: VmGeneration::default(),

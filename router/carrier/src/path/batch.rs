@@ -20,6 +20,7 @@ use crate::packet::bundle::{ITEM_HEAD, MAX_ITEM, write_head};
 use crate::packet::fragments::{self, Fragmented, MAX_WHOLE};
 use crate::packet::parts::Parts;
 use crate::packet::run::{Fill, Run, Sent};
+use crate::path::repair::Parity;
 use crate::path::route::{Destination, RELAY_LEAD, Relayed, Route, seal_relayed};
 use crate::path::shared::{CarrierEvent, Shared};
 
@@ -54,6 +55,14 @@ fn max_run(route: Route<'_>, shared: &Shared, wire: &impl Wire) -> usize {
         wire.max_run(route.destination.to)
     } else {
         1
+    }
+}
+
+pub(crate) fn send_parity(route: Route<'_>, shared: &Shared, wire: &impl Wire, parity: &Parity) {
+    for run in parity.runs(max_run(route, shared, wire), MAX_RUN_BYTES) {
+        if wire.send(route.destination, run).is_ok() {
+            route.peer.state.traffic.sent_parity(run.bytes.len());
+        }
     }
 }
 
@@ -395,6 +404,11 @@ impl Batch {
                 route.peer.state.traffic.sent(load.packets, load.bytes);
                 if let Sent::OneByOne = sent {
                     route.peer.state.gso.set(OffloadState::Refused);
+                }
+                if let Some(protection) = route.protection {
+                    for parity in route.peer.state.repair.protect(route, protection, run) {
+                        send_parity(route, shared, wire, &parity);
+                    }
                 }
             }
             Err(err) if err.raw_os_error() == Some(libc::EMSGSIZE) => {

@@ -12,7 +12,9 @@ use weft_core::session::drops::DropReason;
 use weft_model::layout::UDP_CARRIER_MAC;
 use weft_model::path::Path;
 use weft_model::underlay::UnderlayAddr;
-use weft_model::wire::{DATA_HEADER, DataHeader, DatagramType, FrameKind, MAX_DATAGRAM, RelayHead};
+use weft_model::wire::{
+    DATA_HEADER, DataHeader, DatagramType, FrameKind, MAX_DATAGRAM, MAX_STREAMED, RelayHead,
+};
 
 use crate::counters::Dropped;
 use crate::packet::bundle::{Invalid, Items};
@@ -35,6 +37,7 @@ const BUNDLE: u8 = FrameKind::Bundle as u8;
 const PARTIAL: u8 = FrameKind::Partial as u8;
 const FRAGMENT: u8 = FrameKind::Fragment as u8;
 const GROUP: u8 = FrameKind::Group as u8;
+const PARITY: u8 = FrameKind::Parity as u8;
 const RELAY: u8 = FrameKind::Relay as u8;
 const PROBE: u8 = FrameKind::Probe as u8;
 /// Frames of this kind and higher are not packets.
@@ -50,6 +53,8 @@ pub(crate) struct Outer {
     /// The path on which it arrived.
     path: Path,
     ecn: u8,
+    /// The datagram itself was lost, and these are the properties of its parity.
+    is_rebuilt: bool,
 }
 
 impl Outer {
@@ -59,6 +64,7 @@ impl Outer {
             addr,
             path: Path::Direct(addr),
             ecn,
+            is_rebuilt: false,
         }
     }
 }
@@ -67,6 +73,7 @@ impl Outer {
 #[derive(Clone, Copy)]
 struct Sealed<'a> {
     span: Span,
+    counter: u64,
     receiver: &'a Receiver,
     outer: Outer,
 }
@@ -106,6 +113,8 @@ pub(crate) struct Inbound {
     last_paths: Option<(Path, Path)>,
     relay_batch: RelayBatch,
     counts: DatagramCounts,
+    /// A datagram before its decryption, for a peer that sends parity.
+    copy: Vec<u8>,
 }
 
 impl Inbound {
@@ -121,6 +130,7 @@ impl Inbound {
             last_paths: None,
             relay_batch: RelayBatch::default(),
             counts: DatagramCounts::default(),
+            copy: Vec::new(),
         }
     }
 
@@ -266,6 +276,7 @@ impl Inbound {
 
         let sealed = Sealed {
             span,
+            counter: header.counter,
             receiver,
             outer,
         };
@@ -276,6 +287,45 @@ impl Inbound {
             }
         }
         Ok(())
+    }
+
+    /// Returns the kind and body of a datagram's frame, or nothing if parity has replaced the
+    /// datagram before it arrived.
+    fn open<'a>(
+        &mut self,
+        table: &Table,
+        shared: &Shared,
+        datagram: &'a mut [u8],
+        sealed: Sealed<'_>,
+    ) -> Result<Option<(u8, &'a mut [u8])>, Dropped> {
+        let transport = &sealed.receiver.transport;
+        let peer = sealed.receiver.peer.map(|index| &table.peers[index]);
+        let repair = peer
+            .map(|peer| &peer.state.repair)
+            .filter(|repair| repair.is_storing() && datagram.len() <= MAX_STREAMED);
+        if repair.is_some() {
+            self.copy.clear();
+            self.copy.reserve_exact(datagram.len());
+            self.copy.extend_from_slice(datagram);
+        }
+
+        let frame = match transport.open(datagram) {
+            Ok(frame) => frame,
+            Err(DropReason::Replayed) if transport.note_late(sealed.counter) => return Ok(None),
+            Err(reason) => {
+                self.counts.forged += u32::from(reason == DropReason::Forged);
+                return Err(counter_for(reason));
+            }
+        };
+        self.counts.authentic += 1;
+
+        if sealed.outer.is_rebuilt {
+            transport.note_rebuilt(sealed.counter);
+        }
+        if let Some(repair) = repair {
+            repair.store(shared.now_ms(), &mut self.copy);
+        }
+        Ok(Some(frame))
     }
 
     /// Opens a datagram and handles its frame.
@@ -291,16 +341,12 @@ impl Inbound {
             span,
             receiver,
             outer,
+            ..
         } = sealed;
         let datagram = &mut bytes[span.start..span.start + span.len];
-        let (kind, body) = match receiver.transport.open(datagram) {
-            Ok(frame) => frame,
-            Err(reason) => {
-                self.counts.forged += u32::from(reason == DropReason::Forged);
-                return Err(counter_for(reason));
-            }
+        let Some((kind, body)) = self.open(table, shared, datagram, sealed)? else {
+            return Ok(());
         };
-        self.counts.authentic += 1;
 
         // INVARIANT: from here on, the datagram is authentic and was not received before.
         let outer = Outer {
@@ -337,6 +383,15 @@ impl Inbound {
                 let session = receiver.transport.local_index();
                 self.handle_group(table, shared, body, peer, session)
             }
+            // Only datagrams with packets have parity, so nothing else may nest within it.
+            PARITY.. if outer.is_rebuilt => Err(Dropped::Malformed),
+            PARITY => {
+                let peer = &table.peers[receiver.peer.ok_or(Dropped::UnknownPeer)?];
+                let repair = &peer.state.repair;
+                let rebuilt = repair.rebuild(shared.now_ms(), &receiver.transport, body);
+                let rebuilt = rebuilt.or(Err(Dropped::Malformed))?;
+                self.handle_rebuilt(table, shared, wire, bytes, &rebuilt, outer)
+            }
             RELAY => self.handle_relayed(table, shared, wire, bytes, packet(false)?, outer),
             PROBE if take_trial_reply(table, receiver, body) => Ok(()),
             // The core handles everything that is not a packet.
@@ -351,6 +406,36 @@ impl Inbound {
             }
             _ => Err(Dropped::UnknownFrame),
         }
+    }
+
+    /// Writes datagrams after the received data, and handles them like any other.
+    fn handle_rebuilt(
+        &mut self,
+        table: &Table,
+        shared: &Shared,
+        wire: &impl Wire,
+        bytes: &mut [u8],
+        datagrams: &[Vec<u8>],
+        parity: Outer,
+    ) -> Result<(), Dropped> {
+        let outer = Outer {
+            ecn: ecn::NOT_ECT,
+            is_rebuilt: true,
+            ..parity
+        };
+        for datagram in datagrams {
+            let span = Span {
+                start: self.room,
+                len: datagram.len(),
+            };
+            let room = bytes
+                .get_mut(span.start..)
+                .and_then(|room| room.get_mut(..span.len));
+            room.ok_or(Dropped::TooBig)?.copy_from_slice(datagram);
+            self.room += span.len;
+            self.handle_data(table, shared, wire, bytes, span, outer)?;
+        }
+        Ok(())
     }
 
     /// Handles a part of a multicast or broadcast packet from the peer with this index, in this

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use weft_model::layout;
+use weft_model::{PeerNumber, layout};
 
 use crate::counters::Dropped;
 use crate::packet::ecn;
@@ -11,7 +11,7 @@ use crate::packet::inner::{self, Inner};
 use crate::packet::run::Fill;
 use crate::packet::segment::{self, Prepared};
 use crate::packet::vnet::{FRAME_HEAD, VNET_LEN, VnetHeader, ether_type};
-use crate::path::batch::{Batch, Packet, Wire};
+use crate::path::batch::{Batch, Packet, Wire, send_parity};
 use crate::path::shared::Shared;
 use crate::path::table::{Peer, Table};
 use crate::path::waiting::Waiting;
@@ -43,6 +43,9 @@ pub(crate) struct Outbound {
     slots: Vec<Slot>,
     next_victim: usize,
     waiting: Waiting,
+    /// Peers whose last packets may still need their parity.
+    protected: Vec<PeerNumber>,
+    parity_due: Option<Instant>,
 }
 
 impl Outbound {
@@ -55,6 +58,8 @@ impl Outbound {
             slots: slots.collect(),
             next_victim: 0,
             waiting: Waiting::default(),
+            protected: Vec::new(),
+            parity_due: None,
         }
     }
 
@@ -94,6 +99,9 @@ impl Outbound {
         let Some(route) = peer.route() else {
             return self.wait_for_session(peer, shared, frame);
         };
+        if route.protection.is_some() && !self.protected.contains(&peer.number) {
+            self.protected.push(peer.number);
+        }
         let packet = &mut frame[FRAME_HEAD..FRAME_HEAD + inner.len];
         let route = if route.is_direct_udp() {
             route.leaving_by(peer.state.source_ports.pick(|| inner.flow(packet)))
@@ -189,11 +197,46 @@ impl Outbound {
         }
     }
 
-    /// Sends all batches.
+    /// Sends all batches, and the parity that is due.
     pub(crate) fn flush(&mut self, table: &Table, shared: &Shared, wire: &impl Wire) {
         for slot in &mut self.slots {
             slot.flush(table, shared, wire);
         }
+        if !self.protected.is_empty() {
+            self.send_due_parity(Instant::now(), table, shared, wire);
+        }
+    }
+
+    pub(crate) fn send_due_parity(
+        &mut self,
+        now: Instant,
+        table: &Table,
+        shared: &Shared,
+        wire: &impl Wire,
+    ) {
+        self.parity_due = None;
+        for number in std::mem::take(&mut self.protected) {
+            let index = table.index_of(number);
+            let Some(route) = index.and_then(|index| table.peers[index].route()) else {
+                continue;
+            };
+            let Some(protection) = route.protection else {
+                continue;
+            };
+
+            let repair = &route.peer.state.repair;
+            if let Some(parity) = repair.finish_due(now, route, protection) {
+                send_parity(route, shared, wire, &parity);
+            } else if let Some(due) = repair.due() {
+                self.protected.push(number);
+                self.parity_due = Some(self.parity_due.map_or(due, |other| other.min(due)));
+            }
+        }
+    }
+
+    /// When to call [`Self::flush`] even without new frames.
+    pub(crate) fn parity_due(&self) -> Option<Instant> {
+        self.parity_due
     }
 
     /// Whether packets are waiting for a session.

@@ -1,6 +1,7 @@
 //! How datagrams currently reach a peer: session, address, source port and relay.
 
 use weft_core::session::transport::{SealError, Transport};
+use weft_model::repair::Protection;
 use weft_model::underlay::UnderlayAddr;
 use weft_model::wire::{DATA_HEADER, FrameKind, OVERHEAD, RELAY_OVERHEAD, RelayHead};
 
@@ -42,6 +43,8 @@ pub(crate) struct Route<'a> {
     pub(crate) destination: Destination,
     /// The session with the relay, and the header that tells it the receiver.
     pub(crate) relay: Option<(&'a Transport, RelayHead)>,
+    /// Parity for the datagrams, on a direct route only.
+    pub(crate) protection: Option<Protection>,
 }
 
 impl Route<'_> {

@@ -10,6 +10,7 @@ use weft_core::session::join::is_join_index;
 use weft_core::session::transport::Transport;
 use weft_model::layout;
 use weft_model::path::Path;
+use weft_model::repair::Protection;
 use weft_model::underlay::{UdpEnds, UnderlayAddr};
 use weft_model::wire::RelayHead;
 use weft_model::{AddressPlan, NodeId, PeerNumber};
@@ -18,6 +19,7 @@ use crate::counters::Traffic;
 use crate::packet::fragments::FragmentIds;
 use crate::packet::inner::Sources;
 use crate::packet::offload::Switch;
+use crate::path::repair::Repair;
 use crate::path::route::{Destination, Route};
 use crate::path::trial::Echoes;
 use crate::socket::source_ports::ProvenPorts;
@@ -47,6 +49,8 @@ pub struct PeerEntry {
     /// Largest inner packet on the path in bytes, as in the peer's route. Bundles are filled up to
     /// this size.
     pub mtu: Option<u16>,
+    /// Parity for the packets to the peer, if its link is lossy.
+    pub protection: Option<Protection>,
 }
 
 /// All peers and sessions. The table is always replaced as a whole.
@@ -82,6 +86,7 @@ pub(crate) struct PeerState {
     pub(crate) on_path: AtomicBool,
     /// IDs for fragmented packets to the peer.
     pub(crate) fragment_ids: FragmentIds,
+    pub(crate) repair: Repair,
 }
 
 /// Allows one event, and then none for [`EVENT_PAUSE_MS`].
@@ -115,6 +120,7 @@ pub(crate) struct Peer {
     hop: Option<Hop>,
     pub(crate) sources: Sources,
     pub(crate) mtu: usize,
+    protection: Option<Protection>,
     pub(crate) state: Arc<PeerState>,
 }
 
@@ -292,6 +298,10 @@ fn find_hops(peers: &mut [Peer]) {
 
 impl Peer {
     fn new(entry: PeerEntry, state: Arc<PeerState>) -> Self {
+        if entry.protection.is_none() {
+            state.repair.stop_sending();
+        }
+
         Self {
             number: entry.number,
             id: entry.id,
@@ -302,6 +312,7 @@ impl Peer {
             transit: entry.transit.or(entry.path),
             sources: Sources::new(&entry.prefixes),
             mtu: usize::from(entry.mtu.unwrap_or(CAUTIOUS_MTU)),
+            protection: entry.protection,
             state,
         }
     }
@@ -321,6 +332,7 @@ impl Peer {
             transport: self.transport.as_deref()?,
             destination: Destination::main(self.transit?.direct()?),
             relay: None,
+            protection: None,
         })
     }
 
@@ -333,6 +345,7 @@ impl Peer {
             transport: self.transport.as_deref()?,
             destination: Destination::main(*to),
             relay: relay.map(|relay| (relay, RelayHead::first(&self.id))),
+            protection: self.protection.filter(|_| relay.is_none()),
         })
     }
 }
@@ -365,6 +378,7 @@ pub(crate) mod tests {
             transport: None,
             path: None,
             transit: None,
+            protection: None,
             prefixes: vec![],
             mtu: None,
         }

@@ -1,6 +1,7 @@
 //! Reads frames from the TAP, and passes them to [`Outbound`].
 
 use std::io;
+use std::time::Instant;
 
 use crate::load::{Depth, Load};
 use crate::path::bulk::BulkQueue;
@@ -15,6 +16,12 @@ use crate::thread::tap::Tap;
 const FRAMES_PER_ROUND: usize = 64;
 /// Milliseconds between checks of packets that wait for a session.
 const WAITING_TICK: i32 = 100;
+
+/// Rounds up. Otherwise a thread would spin until the deadline.
+pub(crate) fn millis_until(deadline: Instant) -> i32 {
+    let left = deadline.saturating_duration_since(Instant::now());
+    i32::try_from(left.as_millis() + 1).unwrap_or(i32::MAX)
+}
 
 /// State of a thread that reads the TAP.
 pub(crate) struct Sender<'a> {
@@ -41,7 +48,8 @@ impl<'a> Sender<'a> {
         if !self.bulk.is_empty() {
             return Some(0);
         }
-        self.outbound.has_waiting().then_some(WAITING_TICK)
+        let parity = self.outbound.parity_due().map(millis_until);
+        parity.or(self.outbound.has_waiting().then_some(WAITING_TICK))
     }
 
     /// Sends the frames in these queues of the TAP. Fails if the TAP is gone.

@@ -23,7 +23,7 @@ use crate::system::sys;
 use crate::system::waker::Waker;
 use crate::thread::priority::Priority;
 use crate::thread::reception::Reception;
-use crate::thread::sender::Sender;
+use crate::thread::sender::{Sender, millis_until};
 use crate::thread::tap::Tap;
 use crate::thread_mode::ThreadPolicy;
 
@@ -233,11 +233,11 @@ fn take_batch(
 
 /// Returns the milliseconds until there is work even if nothing arrives, or -1 for never.
 fn timeout(sender: &Sender<'_>, trials: &Trials, decision: Option<Instant>) -> i32 {
-    let deadlines = trials.deadline().into_iter().chain(decision).map(|at| {
-        let left = at.saturating_duration_since(Instant::now());
-        // Rounded up. Otherwise the thread would spin until the deadline.
-        i32::try_from(left.as_millis() + 1).unwrap_or(i32::MAX)
-    });
+    let deadlines = trials
+        .deadline()
+        .into_iter()
+        .chain(decision)
+        .map(millis_until);
     sender
         .timeout()
         .into_iter()

@@ -322,6 +322,7 @@ impl Pair {
                 transport: transport.clone(),
                 path: Some(other.addr(self.under).into()),
                 transit: None,
+                protection: None,
                 prefixes: vec![prefix.unwrap().trunc()],
                 mtu: Some(1380),
             }],

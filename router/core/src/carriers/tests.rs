@@ -28,6 +28,7 @@ fn facts(peer: NodeId, theirs: &str, mine: &str) -> Facts {
         source: Some(mine.parse().unwrap()),
         path_mtu: Some(1500),
         mac_taken: false,
+        needs_udp: false,
     }
 }
 

@@ -127,6 +127,7 @@ impl Cluster {
             level: config.level,
             relay: config.relay,
             detours: config.detours,
+            repair: config.repair,
             trusted_subnets: config.trusted_subnets.clone(),
             esp: config.esp == Esp::Ready,
             vm: config.vm,

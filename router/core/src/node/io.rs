@@ -66,6 +66,8 @@ pub struct NodeConfig {
     pub relay: bool,
     /// Leave a path that works for a clearly better one.
     pub detours: bool,
+    /// Send and ask for parity on lossy links.
+    pub repair: bool,
     /// Underlay networks on which this host accepts and sends unencrypted VXLAN.
     pub trusted_subnets: Vec<IpNet>,
     /// Whether the kernel can encrypt VXLAN with ESP.
@@ -634,4 +636,5 @@ pub struct Tunnel {
     pub prefixes: Vec<Ipv4Net>,
     /// Largest inner packet that fits the path, in bytes.
     pub mtu: Option<u16>,
+    pub protection: Option<weft_model::repair::Protection>,
 }

@@ -107,6 +107,7 @@ pub(super) fn tunnels(replica: &Replica, peers: &Peers, ring: &Ring) -> Vec<Tunn
                 receivers: receivers.remove(&member.id).unwrap_or_default(),
                 prefixes: prefixes.remove(&member.id).unwrap_or_default(),
                 mtu: session.and_then(inner_mtu),
+                protection: session.and_then(|s| s.protection),
             })
         })
         .collect()
@@ -136,8 +137,10 @@ pub(super) fn peer_views(now: Now, peers: &Peers) -> Vec<PeerView> {
                     && peers.liveness(&id) == Liveness::Alive
                     && peers.sessions().is_at_rest(&id),
                 mtu: session.and_then(|session| mtu.or_else(|| inner_mtu(session))),
-                paths: peers.sessions().paths(&id),
+                paths: peers.sessions().paths(now, &id),
                 lasting_loss: session.and_then(|session| session.lasting_loss),
+                link_loss: peers.sessions().link_loss(now, &id),
+                repair: session.map(|session| session.repair).unwrap_or_default(),
             }
         })
         .collect()

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use weft_model::Now;
 
-/// Most requests of one burst that count as [`Tally::lasting`].
+/// Most requests of one burst that chance explains. More show an outage.
 const MAX_LASTING: u32 = 3;
 
 /// Requests that were sent together. Their nonces are consecutive.
@@ -23,7 +23,8 @@ pub(super) struct Burst {
 pub(super) struct Tally {
     pub(super) sent: u32,
     pub(super) lost: u32,
-    /// Lost requests, but only a few of each burst, so that one short outage weighs little.
+    /// Lost requests, but only a few of each burst in the worst outage, so that a single one weighs
+    /// little.
     pub(super) lasting: u32,
     pub(super) shortest: Option<Duration>,
 }
@@ -31,14 +32,27 @@ pub(super) struct Tally {
 impl Tally {
     pub(super) fn of<'a>(bursts: impl IntoIterator<Item = &'a Burst>) -> Self {
         let mut tally = Self::default();
+        let mut outage = 0;
+        let mut worst_outage = 0;
         for burst in bursts {
             let lost = u32::from(burst.count) - burst.answered.count_ones();
             tally.sent += u32::from(burst.count);
             tally.lost += lost;
-            tally.lasting += lost.min(MAX_LASTING);
+            outage = match lost.saturating_sub(MAX_LASTING) {
+                0 => 0,
+                excess => outage + excess,
+            };
+            worst_outage = worst_outage.max(outage);
             tally.shortest = tally.shortest.into_iter().chain(burst.rtt).min();
         }
+        tally.lasting = tally.lost - worst_outage;
         tally
+    }
+
+    /// The lowest loss that could have given this tally by chance, at two standard deviations.
+    pub(super) fn lower_ratio(&self) -> f64 {
+        let lost = f64::from(self.lost);
+        (lost - 2.0 * lost.sqrt()).max(0.0) / f64::from(self.sent.max(1))
     }
 
     pub(super) fn percent(&self) -> u8 {

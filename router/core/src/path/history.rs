@@ -10,6 +10,10 @@ use weft_model::Now;
 pub const LOSS_WINDOW: usize = 32;
 /// Time after which a request counts as lost, unless round trips take longer.
 const LOST_AFTER: Duration = Duration::from_secs(3);
+/// Age of the last request at which the loss is unknown.
+const STALE_AFTER: Duration = Duration::from_secs(120);
+/// Unanswered requests in a row that show an outage, if they span [`LOST_AFTER`].
+const OUTAGE: usize = 4;
 /// Time by which a network can reorder datagrams.
 const REORDERING: Duration = Duration::from_millis(100);
 
@@ -40,12 +44,19 @@ impl History {
 
     /// Returns the round-trip time, unless the reply is unknown or a duplicate.
     pub(super) fn on_reply(&mut self, now: Now, nonce: u64) -> Option<Duration> {
-        let request = self
-            .0
-            .iter_mut()
-            .find(|request| request.nonce == nonce && !request.is_answered)?;
-        request.is_answered = true;
-        Some(now.since(request.sent))
+        let mut all = self.0.iter();
+        let index = all.position(|request| request.nonce == nonce && !request.is_answered)?;
+        let first_unanswered = self.overtaken();
+        self.0[index].is_answered = true;
+        let sent = self.0[index].sent;
+
+        // An outage that is over says nothing about the present loss.
+        if index >= first_unanswered + OUTAGE
+            && sent.since(self.0[first_unanswered].sent) >= LOST_AFTER
+        {
+            self.0.drain(..index);
+        }
+        Some(now.since(sent))
     }
 
     /// Returns, once for each request that a later one has overtaken, whether it was answered.
@@ -73,8 +84,12 @@ impl History {
 
     /// Lost requests in percent, without those that may be in flight. `slack` is the time that a
     /// reply may take.
-    pub(super) fn loss_percent(&self, slack: Duration) -> Option<u8> {
+    pub(super) fn loss_percent(&self, now: Now, slack: Duration) -> Option<u8> {
         let latest = self.0.back()?.sent;
+        if now.since(latest) >= STALE_AFTER {
+            return None;
+        }
+
         let timeout = LOST_AFTER.max(slack * 2);
         let expired = self
             .0
@@ -110,9 +125,22 @@ mod tests {
                 let rtt = history.on_reply(tick(number), earlier);
                 assert_eq!(rtt, Some(Duration::from_secs(2)));
                 assert_eq!(history.on_reply(tick(number), earlier), None);
-                assert_eq!(history.loss_percent(Duration::ZERO), Some(0));
+                assert_eq!(history.loss_percent(tick(100), Duration::ZERO), Some(0));
             }
         }
+    }
+
+    #[test]
+    fn loss_is_current_or_unknown() {
+        let mut history = History::default();
+        for number in 0..=40 {
+            history.on_request(tick(number), number);
+        }
+        assert_eq!(history.loss_percent(tick(40), Duration::ZERO), Some(100));
+
+        history.on_reply(tick(40), 40);
+        assert_eq!(history.loss_percent(tick(41), Duration::ZERO), Some(0));
+        assert_eq!(history.loss_percent(tick(400), Duration::ZERO), None);
     }
 
     #[test]
@@ -120,16 +148,16 @@ mod tests {
         let mut history = History::default();
         for number in 0..4 {
             history.on_request(tick(number), number);
-            assert_eq!(history.loss_percent(Duration::ZERO), None);
+            assert_eq!(history.loss_percent(tick(100), Duration::ZERO), None);
         }
 
         history.on_reply(tick(4), 0);
         history.on_reply(tick(4), 2);
-        assert_eq!(history.loss_percent(Duration::ZERO), Some(33));
+        assert_eq!(history.loss_percent(tick(100), Duration::ZERO), Some(33));
 
         for number in 4..100 {
             history.on_request(tick(number), number);
         }
-        assert_eq!(history.loss_percent(Duration::ZERO), Some(100));
+        assert_eq!(history.loss_percent(tick(100), Duration::ZERO), Some(100));
     }
 }

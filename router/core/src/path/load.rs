@@ -8,10 +8,12 @@ use weft_model::Now;
 /// Time constant of the smoothed rate.
 const SMOOTHING: Duration = Duration::from_secs(2);
 /// Bytes per second that fill no link between servers.
-const LIGHT: u64 = 32_000;
+pub(super) const LIGHT: u64 = 32_000;
 /// Delay that shows a queue, besides a tenth of the round trip. It is CoDel's target (RFC 8289).
 const QUEUE: Duration = Duration::from_millis(5);
-/// How long that delay must persist. A busy host delays all probes of one round together.
+/// A shorter delay, which BBR reaches each time that it tests the path's rate.
+const SHORT_QUEUE: Duration = Duration::from_millis(2);
+/// How long a delay must persist. A busy host delays all probes of one round together.
 const STANDING: Duration = Duration::from_millis(600);
 /// How long a queue counts after it was seen: TCP empties it after each loss.
 const QUEUE_LASTS: Duration = Duration::from_secs(5);
@@ -22,10 +24,11 @@ const MAX_LOST: u32 = 3;
 /// How long a limit is believed.
 const LIMIT_LASTS: Duration = Duration::from_secs(3600);
 
-/// Traffic of a pair in both directions, in bytes per second.
+/// Smoothed traffic, in bytes per second.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Rate {
     smoothed: u64,
+    latest: u64,
     bytes: u64,
     updated: Now,
 }
@@ -39,6 +42,7 @@ impl Rate {
         let bytes = self.smoothed as f64 * SMOOTHING.as_secs_f64() + self.bytes as f64;
         *self = Self {
             smoothed: (bytes / (SMOOTHING + now.since(self.updated)).as_secs_f64()) as u64,
+            latest: (self.bytes as f64 / now.since(self.updated).as_secs_f64()) as u64,
             bytes: 0,
             updated: now,
         };
@@ -46,6 +50,11 @@ impl Rate {
 
     pub(super) fn per_second(&self) -> u64 {
         self.smoothed
+    }
+
+    /// The rate between the last two updates.
+    pub(super) fn latest(&self) -> u64 {
+        self.latest
     }
 }
 
@@ -59,6 +68,14 @@ pub(super) enum Load {
     AtLimit,
 }
 
+/// The delays of a path's recent echo requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Queue {
+    Absent,
+    AtTimes,
+    Standing,
+}
+
 /// Evidence of how much one path can carry. Rates are in bytes per second.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Capacity {
@@ -66,7 +83,10 @@ pub(super) struct Capacity {
     calm: Option<Calm>,
     lost: u32,
     delayed_since: Option<Now>,
+    last_delay: Option<Now>,
     queued: Option<Now>,
+    /// The rate at which the path last had a queue.
+    full_at: Option<Limit>,
     limit: Option<Limit>,
     /// Time near that rate without loss or queue. Pauses of the traffic don't restart it.
     against_limit: Duration,
@@ -91,6 +111,9 @@ struct Limit {
 impl Capacity {
     /// `base` is the round trip of the empty path.
     pub(super) fn on_rtt(&mut self, now: Now, rtt: Duration, base: Duration) {
+        if rtt > base + base / 10 + SHORT_QUEUE {
+            self.last_delay = Some(now);
+        }
         let is_delayed = rtt > base + base / 10 + QUEUE;
         self.delayed_since = is_delayed.then(|| self.delayed_since.unwrap_or(now));
         if self
@@ -100,6 +123,25 @@ impl Capacity {
             self.queued = Some(now);
             self.interrupt();
         }
+    }
+
+    pub(super) fn queue(&self, now: Now) -> Queue {
+        let is_recent = |at: Option<Now>, time| at.is_some_and(|at| now.since(at) < time);
+        if self.queued >= self.delayed_since
+            && self.delayed_since.is_some()
+            && is_recent(self.queued, QUEUE_LASTS)
+        {
+            Queue::Standing
+        } else if is_recent(self.last_delay, QUEUE_LASTS) {
+            Queue::AtTimes
+        } else {
+            Queue::Absent
+        }
+    }
+
+    /// The rate that has filled the path.
+    pub(super) fn ceiling(&self) -> Option<u64> {
+        self.full_at.or(self.limit).map(|limit| limit.rate)
     }
 
     /// Ends the period that could have proven a rate.
@@ -160,5 +202,14 @@ impl Capacity {
         } else {
             Load::Light
         };
+
+        self.full_at
+            .take_if(|full| rate > full.rate || now.since(full.found_at) >= LIMIT_LASTS);
+        if self.load == Load::Queued && self.queue(now) == Queue::Standing {
+            self.full_at.get_or_insert(Limit {
+                rate,
+                found_at: now,
+            });
+        }
     }
 }

@@ -6,6 +6,7 @@
 mod choice;
 mod detours;
 mod known;
+mod review;
 
 use std::cmp::Ordering;
 use std::net::IpAddr;
@@ -15,14 +16,13 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 use self::choice::{Candidate, Current, Preference, Rank, Reason};
+use self::detours::Detours;
 pub(crate) use self::detours::{Permit, Requests};
 use self::known::{Known, Origin};
 use super::Class;
 use crate::path::history::History;
-use crate::path::load::{Capacity, Load, Rate};
+use crate::path::load::{Capacity, Load};
 use crate::path::rtt::Rtt;
-use crate::path::suspicion::Suspicion;
-use crate::path::trial::Trial;
 use weft_model::path::{Path, PathInfo, PathState};
 use weft_model::underlay::UnderlayAddr;
 use weft_model::{Backoff, NodeId, Now};
@@ -100,17 +100,7 @@ pub(crate) struct Paths {
     last_added: Option<Now>,
     /// Extra time that replies get while this host is slow.
     grace: Duration,
-    rate: Rate,
-    /// When the peer last differed in its relay. A part of the rate then takes other links.
-    peer_elsewhere: Option<Now>,
-    suspicion: Suspicion,
-    trial: Option<Trial>,
-    /// The last trial had no rivals, because detours are off.
-    is_kept: bool,
-    last_round: Now,
-    last_busy: Now,
-    /// Earliest time for a search for a much faster path.
-    next_search: Now,
+    detours: Detours,
 }
 
 impl Paths {
@@ -275,7 +265,7 @@ impl Paths {
     }
 
     /// State of all paths, in the same order.
-    pub(crate) fn list(&self) -> Vec<PathInfo> {
+    pub(crate) fn list(&self, now: Now) -> Vec<PathInfo> {
         self.known
             .iter()
             .filter(|known| {
@@ -283,12 +273,12 @@ impl Paths {
                 let works = known.samples > 0 || Some(known.path) == self.current;
                 known.origin != Origin::OtherSource || works
             })
-            .map(|known| self.info(known))
+            .map(|known| self.info(now, known))
             .collect()
     }
 
-    fn info(&self, known: &Known) -> PathInfo {
-        let state = self.state(known);
+    fn info(&self, now: Now, known: &Known) -> PathInfo {
+        let state = self.state(now, known);
         // An unused path gets too few ordinary requests to show its loss.
         let of_trial = known.shared_loss.filter(|_| state == PathState::AlsoLossy);
         PathInfo {
@@ -300,13 +290,13 @@ impl Paths {
                 .map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
             unanswered: known.missed,
             answered: known.proven.is_some() || known.samples > 0,
-            loss_percent: of_trial.or_else(|| known.history.loss_percent(known.rtt.slack())),
+            loss_percent: of_trial.or_else(|| known.history.loss_percent(now, known.rtt.slack())),
             mtu: known.mtu.size(),
             state,
         }
     }
 
-    fn state(&self, known: &Known) -> PathState {
+    fn state(&self, now: Now, known: &Known) -> PathState {
         if let Some(probation) = &known.probation {
             return PathState::Avoided(probation.flaw);
         }
@@ -314,22 +304,25 @@ impl Paths {
         let has_answered = known.proven.is_some() || known.samples > 0;
         let Some(current) = self.current.filter(|path| *path != known.path) else {
             return match self.current {
-                Some(_) if self.is_kept && self.lasting_loss().is_some() => PathState::Kept,
+                Some(_) if self.detours.is_kept && self.lasting_loss().is_some() => PathState::Kept,
                 Some(_) => PathState::Taken,
                 None if known.missed == 0 => PathState::Untried,
                 None => PathState::Unanswered,
             };
         };
 
-        match (has_answered, known.missed) {
-            (false, 0) => PathState::Untried,
-            (false, _) => PathState::Unanswered,
+        let of_trial = self.lasting_loss().and(known.drawback);
+        let drawback = self.detours.regrets.of(now, known.path).or(of_trial);
+        match (has_answered, known.missed, drawback) {
+            (false, 0, _) => PathState::Untried,
+            (false, _, _) => PathState::Unanswered,
             // The last request may still be in flight.
-            (true, 2..) => PathState::Silent,
-            (true, _) if known.shared_loss.and(self.lasting_loss()).is_some() => {
+            (true, 2.., _) => PathState::Silent,
+            (true, _, _) if known.shared_loss.and(self.lasting_loss()).is_some() => {
                 PathState::AlsoLossy
             }
-            (true, _) => match self.preference(known.path).cmp(&self.preference(current)) {
+            (true, _, Some(drawback)) => PathState::Worse(drawback),
+            (true, _, None) => match self.preference(known.path).cmp(&self.preference(current)) {
                 Ordering::Greater => PathState::Lesser,
                 Ordering::Equal => PathState::NotFaster,
                 Ordering::Less => PathState::OnTrial,
@@ -590,8 +583,8 @@ impl Paths {
     fn switch_to(&mut self, path: Path) {
         self.current = Some(path);
         self.unconfirmed = None;
-        self.suspicion = Suspicion::default();
         self.end_trial();
+        self.detours.restart();
 
         for index in 0..self.known.len() {
             let other = self.known[index].path;
@@ -604,6 +597,7 @@ impl Paths {
             known.history.dismiss();
             known.capacity.interrupt();
             known.capacity.load = Load::Light;
+            known.drawback = None;
         }
     }
 
@@ -649,7 +643,7 @@ impl Paths {
         // A peer that is down answers nowhere. So a path counts only if it has answered since the
         // current one was last probed.
         let since = if is_urgent { current.requested } else { None };
-        let trial = self.trial.as_ref();
+        let trial = self.detours.trial.as_ref();
         let candidates: Vec<Candidate> = self
             .others()
             .filter(|known| known.is_proven(now) && known.proven >= since)
@@ -659,6 +653,7 @@ impl Paths {
                 shortest: known.shortest(),
                 is_faster: known.samples.min(current.samples) >= SAMPLES
                     && known.is_faster(current),
+                is_worse: self.drawback(now, known).is_some(),
                 comparison: trial
                     .map(|trial| trial.compare(known.path))
                     .unwrap_or_default(),
@@ -695,8 +690,7 @@ impl Paths {
             *known = Known::new(known.path, known.origin);
         }
         self.followed = None;
-        self.suspicion = Suspicion::default();
-        self.trial = None;
+        self.detours.restart();
         self.unconfirmed = None;
     }
 

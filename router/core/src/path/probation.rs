@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::bursts::{Bursts, Tally};
+use super::outlook::Estimate;
 use super::trial::{BY_CHANCE, DELAY_GAIN};
 use weft_model::Now;
 use weft_model::path::Flaw;
@@ -25,12 +26,21 @@ pub(super) enum Step {
     Recovered,
 }
 
+/// The measurements that a detour must live up to.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Left {
+    pub(super) estimate: Estimate,
+    pub(super) can_repair: bool,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Probation {
     pub(super) flaw: Flaw,
     /// Bytes per second that the path carried when it was left, unless the flaw has also shown
     /// without that traffic.
     pub(super) blamed_rate: Option<u64>,
+    /// The path's state when it was left, if it was the current one and was measured.
+    pub(super) left: Option<Left>,
     pub(super) bursts: Bursts,
     next_attempt: Now,
     /// Requests that the current path lost during this attempt. Both paths may share that loss.
@@ -42,6 +52,7 @@ impl Probation {
         Self {
             flaw,
             blamed_rate,
+            left: None,
             bursts: Bursts::default(),
             next_attempt: now.plus(FIRST_PAUSE),
             lost_by_detour: 0,

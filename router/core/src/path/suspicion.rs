@@ -19,6 +19,7 @@ const MAX_ALARM: u32 = 6;
 const FORGET_AFTER: Duration = Duration::from_secs(900);
 /// Pause after trials that found no better path.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(240));
+const AFTER_OVERFLOW: Duration = Duration::from_secs(60);
 /// Losses that must stay away, at the measured rate, to end a lasting loss.
 const HEALED: u32 = 12;
 /// Interval of searches for a much faster path.
@@ -35,6 +36,7 @@ pub(super) struct Suspicion {
     futile_trials: u32,
     percent: u8,
     last_trial: Now,
+    paused_until: Now,
     /// When a faster path was last searched for, and the round trip at that time.
     last_search: Option<(Now, Duration)>,
 }
@@ -84,10 +86,13 @@ impl Suspicion {
     }
 
     /// Returns the reason for a trial, if one is due. `rtt` is the path's shortest round trip.
-    pub(super) fn cause(&self, now: Now, rtt: Duration) -> Option<Cause> {
+    /// `is_heavy` says that the traffic itself shows a heavy loss.
+    pub(super) fn cause(&self, now: Now, rtt: Duration, is_heavy: bool) -> Option<Cause> {
         let pause = self.futile_trials.checked_sub(1).map(|n| RETRY.delay(n));
         let may_retry = now.since(self.last_trial) >= pause.unwrap_or_default();
-        if may_retry && self.score >= (ALARM + self.needless_trials) * TOLERATED {
+        let is_alarming = self.score >= (ALARM + self.needless_trials) * TOLERATED;
+        let is_news = is_heavy && self.futile_trials == 0 && self.needless_trials == 0;
+        if may_retry && now >= self.paused_until && (is_alarming || is_news) {
             return Some(Cause::Loss);
         }
 
@@ -113,6 +118,12 @@ impl Suspicion {
         self.end_lasting_loss();
         self.needless_trials = (self.needless_trials + 1).min(MAX_ALARM - ALARM);
         self.last_trial = now;
+    }
+
+    /// Handles a loss that the host's own traffic causes on all paths.
+    pub(super) fn on_overflow(&mut self, now: Now) {
+        self.excuse();
+        self.paused_until = now.plus(AFTER_OVERFLOW);
     }
 
     pub(super) fn on_no_alternative(&mut self, now: Now, percent: u8) {

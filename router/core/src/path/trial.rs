@@ -119,6 +119,8 @@ pub(super) struct Rival {
     pub(super) path: Path,
     /// The current path is a detour around it, so a draw suffices.
     pub(super) is_avoided: bool,
+    /// Requests or transfers would suffer on it.
+    pub(super) is_worse: bool,
 }
 
 /// The next step of a trial that no rival has won.
@@ -176,6 +178,11 @@ impl Trial {
         Tally::of(self.settled(path))
     }
 
+    /// Shortest round trip of a path during the trial.
+    pub(super) fn shortest(&self, path: Path) -> Option<Duration> {
+        Tally::of(self.all(path)).shortest
+    }
+
     pub(super) fn compare(&self, rival: Path) -> Comparison {
         let current = self.settled(self.current);
         let full = self.settled(rival).iter().filter(|b| b.count == BURST);
@@ -192,7 +199,7 @@ impl Trial {
     fn contends(&self, rival: Rival) -> bool {
         let seen = Tally::of(self.all(rival.path));
         let comparison = self.compare(rival.path);
-        let has_hope = !comparison.is_hopeless(self.cause);
+        let has_hope = !rival.is_worse && !comparison.is_hopeless(self.cause);
 
         match self.cause {
             Cause::Loss => {
@@ -206,8 +213,9 @@ impl Trial {
         }
     }
 
-    /// Plans the next round. `rivals` are in the order of preference.
-    pub(super) fn next_round(&mut self, rivals: &[Rival]) -> Round {
+    /// Plans the next round. `rivals` are in the order of preference. `is_confirmed` says that the
+    /// traffic itself shows the loss, so that a pause between two outages clears nothing.
+    pub(super) fn next_round(&mut self, rivals: &[Rival], is_confirmed: bool) -> Round {
         self.rounds += 1;
         let contenders = rivals.iter().filter(|rival| self.contends(**rival));
         let mut measured: Vec<_> = contenders
@@ -218,14 +226,13 @@ impl Trial {
         let tally = self.tally(self.current);
         let is_over = self.rounds > MAX_ROUNDS;
         let is_alone = is_over || (measured.is_empty() && self.rounds > SCREENING_ROUNDS);
+        let is_clean = !is_confirmed && tally.lasting + CLEARING <= tally.sent / TOLERATED;
         match self.cause {
             Cause::Loss if is_alone && is_lossy(tally) => {
                 let percent = tally.percent();
                 return Round::NoAlternative { percent };
             }
-            Cause::Loss if is_over || tally.lasting + CLEARING <= tally.sent / TOLERATED => {
-                return Round::Cleared;
-            }
+            Cause::Loss if is_over || is_clean => return Round::Cleared,
             Cause::Delay if is_alone => return Round::Cleared,
             Cause::Delay if measured.is_empty() => {}
             Cause::Loss | Cause::Delay => measured.insert(0, self.current),

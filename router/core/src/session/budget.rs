@@ -78,6 +78,8 @@ pub(super) struct Measuring {
     trial: TokenBucket,
     /// Number of links with a trial.
     pub(super) trials: usize,
+    /// See [`Permit::uplink_delay`].
+    pub(super) uplink_delay: Duration,
 }
 
 impl Measuring {
@@ -93,6 +95,7 @@ impl Measuring {
             loss_trial: self.trials < MAX_TRIALS && self.trial.exceeds(TRIAL_QUOTA, now, 0),
             delay_trial: self.trials + 1 < MAX_TRIALS && has_plenty,
             probation: has_plenty,
+            uplink_delay: self.uplink_delay,
         }
     }
 

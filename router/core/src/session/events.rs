@@ -13,6 +13,7 @@ use crate::secrets::Secrets;
 use crate::vm::VmGeneration;
 use weft_model::objects::Level;
 use weft_model::path::Path;
+use weft_model::repair::{Protection, RepairState};
 use weft_model::underlay::UnderlayAddr;
 use weft_model::wire::{ECHO_REPLY, ECHO_REQUEST, Message};
 use weft_model::{ClusterId, Generation, NodeId, Now};
@@ -34,6 +35,8 @@ pub struct SessionConfig {
     pub relay: bool,
     /// Leave a path that works for a clearly better one.
     pub detours: bool,
+    /// Send and ask for parity on lossy links.
+    pub repair: bool,
     /// Trusted underlay networks. Paths in them are preferred, and unencrypted VXLAN is permitted
     /// there.
     pub trusted_subnets: Vec<IpNet>,
@@ -122,6 +125,8 @@ pub enum SessionEvent {
     Mtu { peer: NodeId },
     /// [`SessionInfo::transit`], [`SessionInfo::lasting_loss`] or the distance has changed.
     Quality { peer: NodeId },
+    /// [`SessionInfo::protection`] or [`SessionInfo::needs_udp`] has changed.
+    Repair { peer: NodeId },
     /// A peer reports the address at which it sees this host.
     SeenAt {
         peer: NodeId,
@@ -187,8 +192,12 @@ pub struct SessionInfo {
     pub path: Option<Path>,
     /// Path for the datagrams of other pairs. It differs from `path` during a detour.
     pub transit: Option<Path>,
-    /// Loss in percent that no other path avoids.
+    /// Loss in percent that neither another path nor repair avoids.
     pub lasting_loss: Option<u8>,
+    pub protection: Option<Protection>,
+    pub repair: RepairState,
+    /// The repair is worth more than a carrier in the kernel.
+    pub needs_udp: bool,
     /// Smoothed round-trip time.
     pub rtt: Option<Duration>,
     /// Largest inner packet that fits the path, in bytes; `None` until the kernel has reported its

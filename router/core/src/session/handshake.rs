@@ -34,6 +34,9 @@ use weft_model::{ClusterId, Generation, NodeId, Secret};
 
 /// Value of `framing` that all releases send.
 const FIRST_FRAMES: u16 = 0b11;
+/// Bits of `framing`: the node wants parity frames, and it answers requests for receipts.
+pub(super) const PARITY: u16 = 1 << 5;
+pub(super) const RECEIPTS: u16 = 1 << 14;
 
 /// Features of a node, sent in both directions. The layout is fixed: later versions add fields to
 /// the `extra` bytes of the messages.
@@ -43,7 +46,8 @@ pub struct Capabilities {
     pub version: u8,
     /// Preferred AEAD.
     pub cipher: Cipher,
-    /// Bit n announces frames of kind n + 1. Every member accepts 1 to 4 and 16 to 18.
+    /// Bit n announces frames of kind n + 1. Every member accepts 1 to 4 and 16 to 18. Bit 14
+    /// announces receipts.
     pub framing: u16,
     /// The node lists trusted subnets. The addresses for unencrypted VXLAN are exchanged in the
     /// session.

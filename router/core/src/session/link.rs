@@ -17,6 +17,7 @@
 
 mod path;
 mod quality;
+mod repair;
 mod watch;
 
 use std::collections::VecDeque;
@@ -24,6 +25,8 @@ use std::ops::AddAssign;
 use std::sync::Arc;
 
 use self::quality::Quality;
+pub(super) use self::quality::uplink_delay;
+use self::repair::Receipts;
 use super::SessionEvent;
 use super::cookie::Cookie;
 use super::drops::DropReason;
@@ -36,8 +39,9 @@ use super::timers::{Dial, KEEP_REPLACED, KEEPALIVE_BUSY, OUTAGE, SIMULTANEOUS, Y
 use super::transport::{Counters, Transport};
 use crate::path::distance::Distance;
 use crate::path::paths::Paths;
+use crate::path::repair::Repair;
 use weft_model::path::Path;
-use weft_model::wire::FrameKind;
+use weft_model::wire::{DataHeader, FrameKind};
 use weft_model::{Generation, NodeId, Now};
 
 /// Most control messages that wait for a session.
@@ -61,6 +65,7 @@ pub(super) struct Live {
     pub(super) capabilities: Capabilities,
     /// Counters at the last check.
     seen: Counters,
+    receipts: Receipts,
 }
 
 /// Traffic that has passed through a session since the last check.
@@ -71,6 +76,8 @@ struct Passed {
     /// Inner packets, in either direction.
     packets: u64,
     bytes: u64,
+    /// The part of `bytes` that this host has sent.
+    sent_bytes: u64,
     relayed: bool,
 }
 
@@ -89,6 +96,7 @@ impl Live {
             generation,
             capabilities,
             seen: Counters::default(),
+            receipts: Receipts::default(),
         }
     }
 
@@ -100,6 +108,7 @@ impl Live {
             received: now.rx_datagrams != before.rx_datagrams,
             packets: now.tx_packets + now.rx_packets - before.tx_packets - before.rx_packets,
             bytes: now.tx_bytes + now.rx_bytes - before.tx_bytes - before.rx_bytes,
+            sent_bytes: now.tx_bytes - before.tx_bytes,
             relayed: now.rx_relayed != before.rx_relayed,
         }
     }
@@ -110,6 +119,7 @@ impl AddAssign for Passed {
         self.received |= other.received;
         self.packets += other.packets;
         self.bytes += other.bytes;
+        self.sent_bytes += other.sent_bytes;
         self.relayed |= other.relayed;
     }
 }
@@ -181,6 +191,7 @@ pub(super) enum Action {
 pub(super) struct Link {
     pub(super) peer: NodeId,
     pub(super) paths: Paths,
+    pub(super) repair: Repair,
     pub(super) current: Option<Live>,
     former: Vec<Former>,
     pub(super) incomplete: Option<Incomplete>,
@@ -231,6 +242,7 @@ impl Link {
         Self {
             peer,
             paths: Paths::new(registry.trusted.clone()),
+            repair: Repair::default(),
             current: None,
             former: Vec::new(),
             incomplete: None,
@@ -509,6 +521,11 @@ impl Link {
         let mut datagram = Vec::new();
         match live.transport.seal(kind, body, &mut datagram) {
             Ok(()) => {
+                if Some(path) != self.paths.current()
+                    && let Some(header) = DataHeader::parse(&datagram)
+                {
+                    live.transport.marks().stray.accept(header.counter);
+                }
                 out.push(SessionEvent::send(path, self.peer, datagram));
                 true
             }
@@ -587,6 +604,8 @@ impl Link {
 
         self.dial = None;
         self.paths.close();
+        self.repair = Repair::default();
+        self.reported_quality.lasting_loss = None;
         self.unreplied = None;
         self.unanswered = None;
         self.awaiting_since = None;

@@ -40,6 +40,8 @@ pub(super) struct Registry {
     pub(super) measuring: Measuring,
     /// See [`SessionConfig::detours`].
     pub(super) detours: bool,
+    /// See [`SessionConfig::repair`].
+    pub(super) repair: bool,
     /// A service prefers near backends, so idle links measure their round trip too.
     pub(super) needs_distances: bool,
     indices: BTreeMap<u32, NodeId>,
@@ -58,6 +60,7 @@ impl Registry {
             budget: Budget::default(),
             measuring: Measuring::default(),
             detours: config.detours,
+            repair: config.repair,
             needs_distances: false,
             indices: BTreeMap::new(),
         }

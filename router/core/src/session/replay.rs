@@ -4,7 +4,8 @@
 pub const WINDOW: u64 = 8192;
 const WORDS: u64 = WINDOW / 64 + 1;
 
-/// Counters received in one direction of a session. Use it only after successful decryption.
+/// A set of recent counters of one direction of a session. For received ones, use it only after
+/// successful decryption.
 pub struct ReplayWindow {
     last: u64,
     words: [u64; WORDS as usize],
@@ -26,11 +27,30 @@ impl ReplayWindow {
             return false;
         }
 
-        let word = &mut self.words[((counter / 64) % WORDS) as usize];
-        let bit = 1 << (counter % 64);
-        let fresh = *word & bit == 0;
-        *word |= bit;
+        let (word, bit) = position(counter);
+        let fresh = self.words[word] & bit == 0;
+        self.words[word] |= bit;
         fresh
+    }
+
+    /// The lowest counter that the window still knows about.
+    pub fn oldest(&self) -> u64 {
+        self.last.saturating_sub(WINDOW - 1)
+    }
+
+    pub fn contains(&self, counter: u64) -> bool {
+        let (word, bit) = position(counter);
+        (self.oldest()..=self.last).contains(&counter) && self.words[word] & bit != 0
+    }
+
+    /// Returns whether the set had this counter. Never use it for replay protection.
+    pub fn remove(&mut self, counter: u64) -> bool {
+        let had = self.contains(counter);
+        if had {
+            let (word, bit) = position(counter);
+            self.words[word] &= !bit;
+        }
+        had
     }
 
     fn advance(&mut self, counter: u64) {
@@ -42,6 +62,11 @@ impl ReplayWindow {
         }
         self.last = counter;
     }
+}
+
+/// The word and the bit of a counter.
+fn position(counter: u64) -> (usize, u64) {
+    (((counter / 64) % WORDS) as usize, 1 << (counter % 64))
 }
 
 impl Default for ReplayWindow {
@@ -93,6 +118,8 @@ mod tests {
                     2 => model.last.saturating_sub(by),
                     _ => model.last + by,
                 };
+                let is_recent = model.last.saturating_sub(counter) < WINDOW;
+                prop_assert_eq!(window.contains(counter), is_recent && model.seen.contains(&counter));
                 prop_assert_eq!(window.accept(counter), model.accept(counter));
             }
         }

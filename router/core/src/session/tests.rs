@@ -160,6 +160,7 @@ fn config(generation: u64) -> SessionConfig {
         generation: Generation(generation),
         relay: true,
         detours: true,
+        repair: true,
         esp: false,
         trusted_subnets: Vec::new(),
         vm: VmGeneration::default(),

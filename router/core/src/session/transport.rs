@@ -2,10 +2,12 @@
 //! threads share it. It needs no clock, and blocks only for a look at the replay window.
 
 use std::fmt;
-use std::sync::Mutex;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::drops::DropReason;
+use super::receipt::{Marks, Receipt};
 use super::replay::ReplayWindow;
 use crate::crypto::{AeadKey, Cipher, TAG_LEN};
 use crate::vm::VmGeneration;
@@ -76,6 +78,7 @@ pub struct Transport {
     counter: AtomicU64,
     large: AtomicBool,
     window: Mutex<ReplayWindow>,
+    marks: Mutex<Marks>,
     tx_packets: AtomicU64,
     tx_bytes: AtomicU64,
     rx_packets: AtomicU64,
@@ -99,6 +102,7 @@ impl Transport {
             counter: AtomicU64::new(0),
             large: AtomicBool::new(false),
             window: Mutex::new(ReplayWindow::new()),
+            marks: Mutex::default(),
             tx_packets: AtomicU64::new(0),
             tx_bytes: AtomicU64::new(0),
             rx_packets: AtomicU64::new(0),
@@ -172,7 +176,7 @@ impl Transport {
             counter,
         }
         .to_bytes();
-        let is_packet = carries_packets(buf[DATA_HEADER]);
+        let kind = buf[DATA_HEADER];
         buf[..DATA_HEADER].copy_from_slice(&header);
         let tag = self
             .send
@@ -180,7 +184,10 @@ impl Transport {
             .ok_or(SealError::NoRoom)?;
         buf[end..end + TAG_LEN].copy_from_slice(&tag);
 
-        if is_packet {
+        if Marks::is_needed_for(kind) {
+            self.marks().on_sealed(counter, kind, frame_len);
+        }
+        if carries_packets(kind) {
             self.tx_packets.fetch_add(1, Ordering::Relaxed);
             self.tx_bytes
                 .fetch_add(frame_len as u64 - 1, Ordering::Relaxed);
@@ -247,6 +254,33 @@ impl Transport {
         Ok((*kind, body))
     }
 
+    /// Whether a datagram with this counter was opened recently.
+    pub fn has_opened(&self, counter: u64) -> bool {
+        let window = self.window.lock();
+        window.is_ok_and(|window| window.contains(counter))
+    }
+
+    /// Notes that the link has lost this datagram, although it was opened.
+    pub fn note_rebuilt(&self, counter: u64) {
+        self.marks().rebuilt.accept(counter);
+    }
+
+    /// Handles a second copy of a datagram. Returns whether the first one was rebuilt from parity:
+    /// then the link has only delayed the datagram.
+    pub fn note_late(&self, counter: u64) -> bool {
+        self.marks().rebuilt.remove(counter)
+    }
+
+    /// Lists the datagrams with these counters that the link has not delivered.
+    pub(super) fn receipt(&self, counters: Range<u64>) -> Option<Receipt> {
+        let window = self.window.lock().ok()?;
+        Some(Receipt::of(counters, &window, &self.marks().rebuilt))
+    }
+
+    pub(super) fn marks(&self) -> MutexGuard<'_, Marks> {
+        self.marks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub fn counters(&self) -> Counters {
         Counters {
             tx_packets: self.tx_packets.load(Ordering::Relaxed),
@@ -271,9 +305,10 @@ impl Transport {
     }
 }
 
-/// Kinds below 16 carry inner packets, including kinds that this version does not know.
+/// Kinds below 16 carry inner packets, including kinds that this version does not know. Parity
+/// only repeats them.
 fn carries_packets(kind: u8) -> bool {
-    kind < FrameKind::Control as u8
+    kind < FrameKind::Control as u8 && kind != FrameKind::Parity as u8
 }
 
 impl fmt::Debug for Transport {

@@ -396,6 +396,36 @@ fn of_peers(registry: &mut Registry, peers: &[PeerRow]) {
             counters.get_or_create(&labels).inc_by(count);
         }
     }
+    of_links(registry, peers);
+}
+
+fn of_links(registry: &mut Registry, peers: &[PeerRow]) {
+    let loss = gauges(
+        registry,
+        "peer_link_loss_ratio",
+        "Share of the recent datagrams to the peer that the link has lost",
+    );
+    let remaining = gauges(
+        registry,
+        "peer_remaining_loss_ratio",
+        "The part of the link's loss that was not repaired",
+    );
+    let parity = counters(
+        registry,
+        "peer_parity_bytes",
+        "Bytes of parity sent to the peer to repair the link",
+    );
+
+    for peer in peers {
+        let labels = vec![("peer", peer.name.to_string())];
+        parity.get_or_create(&labels).inc_by(peer.parity_bytes);
+        if let Some(link) = &peer.link {
+            loss.get_or_create(&labels).set(link.loss_percent / 100.0);
+            remaining
+                .get_or_create(&labels)
+                .set(link.remaining_loss_percent / 100.0);
+        }
+    }
 }
 
 fn of_services(registry: &mut Registry, services: &[ServiceRow]) {

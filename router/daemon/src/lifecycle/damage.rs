@@ -89,6 +89,7 @@ fn found(identity: Identity, disk: &Disk) {
         tcp_port: None,
         relay: false,
         detours: false,
+        repair: false,
         trusted_subnets: Vec::new(),
         esp: Esp::Unasked,
         vm: VmGeneration::default(),

@@ -31,7 +31,7 @@ type Setter = fn(&mut FileConfig, &Value<'_>) -> Result<()>;
 const PORTS: RangeInclusive<u16> = 1..=u16::MAX;
 
 /// All keys, each with the function that reads its value.
-pub(super) const KEYS: [(&str, Setter); 30] = [
+pub(super) const KEYS: [(&str, Setter); 31] = [
     ("name", |to, v| {
         put(&mut to.options.name, typed::node_name(&v.text()?))
     }),
@@ -59,6 +59,10 @@ pub(super) const KEYS: [(&str, Setter); 30] = [
     }),
     ("detours", |to, v| {
         to.options.no_detours = !v.switch()?;
+        Ok(())
+    }),
+    ("repair", |to, v| {
+        to.options.no_repair = !v.switch()?;
         Ok(())
     }),
     ("local-discovery", |to, v| {
@@ -234,6 +238,7 @@ pub(super) fn lookup(name: &str) -> Result<(&'static str, Setter, bool)> {
         // Names of the flags are accepted as well.
         "no-relay" => ("relay", true),
         "no-detours" => ("detours", true),
+        "no-repair" => ("repair", true),
         "no-local-discovery" => ("local-discovery", true),
         "trusted-subnet" => ("trusted-subnets", false),
         name => (name, false),

@@ -97,6 +97,9 @@ pub struct Options {
     /// Keep a lossy or slow path for as long as it answers, instead of taking a detour
     #[arg(long)]
     pub no_detours: bool,
+    /// Don't repair this host's lossy links with parity, which adds traffic
+    #[arg(long)]
+    pub no_repair: bool,
     /// Don't search the local networks (broadcast) for nodes whose addresses have changed
     #[arg(long)]
     pub no_local_discovery: bool,

@@ -93,7 +93,7 @@ impl Key {
     }
 
     fn has_negated_flag(self) -> bool {
-        matches!(self.0, "relay" | "detours" | "local-discovery")
+        matches!(self.0, "relay" | "detours" | "repair" | "local-discovery")
     }
 
     fn field(self) -> String {

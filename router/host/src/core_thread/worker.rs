@@ -532,6 +532,7 @@ impl Worker {
                 transit: tunnel.transit,
                 prefixes: tunnel.prefixes,
                 mtu: tunnel.mtu,
+                protection: tunnel.protection,
             })
             .collect();
 

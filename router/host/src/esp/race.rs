@@ -115,6 +115,7 @@ fn start_carriers(testbed: &Testbed, cipher: Cipher) -> Result<[Carrier; 2]> {
                 transport: Some(transport.clone()),
                 path: Some(SocketAddr::from((to.underlay, PORT)).into()),
                 transit: None,
+                protection: None,
                 prefixes: vec![Ipv4Net::new(OWN[other], 16)?.trunc()],
                 mtu: u16::try_from(mtu).ok(),
             }],

@@ -115,6 +115,8 @@ declare namespace api {
     tcp?: boolean;
     relay?: string;
     detour?: string;
+    link?: { loss_percent: number; remaining_loss_percent: number; repair: string; repair_why: string };
+    parity_bytes?: number;
     rtt_ms: number | null;
     idle: boolean;
     tx_bytes: number;

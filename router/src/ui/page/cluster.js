@@ -74,7 +74,8 @@ function hosts(look, containers, events, rate) {
     const path = peer?.paths?.find((way) => way.in_use);
     let [kind, state] = HOST_STATES[node.liveness] ?? ['plain', node.liveness];
     if (node.too_old) state = 'too old';
-    if (kind === 'good' && path?.loss_percent && path.loss_percent >= MUCH_LOSS) [kind, state] = ['warn', `${path.loss_percent} % loss`];
+    const loss = peer?.link?.repair === 'on' ? peer.link.remaining_loss_percent : path?.loss_percent;
+    if (kind === 'good' && loss && loss >= MUCH_LOSS) [kind, state] = ['warn', `${Math.round(loss)} % loss`];
     if (kind === 'good' && node.draining) [kind, state] = ['rest', 'drained'];
     const inside = here.get(node.node) ?? [];
     const isReached = node.liveness !== 'down' && peer;
@@ -93,6 +94,8 @@ function hosts(look, containers, events, rate) {
       why: peer?.carrier_why,
       rtt: isReached ? peer.rtt_ms ?? undefined : undefined,
       loss: isReached ? path?.loss_percent : undefined,
+      link: isReached ? peer.link : undefined,
+      parity: peer && rate(`parity ${node.node}`, peer.parity_bytes ?? 0),
       sent: peer && rate(`sent ${node.node}`, peer.tx_bytes),
       received: peer && rate(`received ${node.node}`, peer.rx_bytes),
       words: [node.name, node.node, own.get(node.node), state, peer?.carrier, peer?.relay, ...(node.host_addrs ?? []), ...inside.flatMap(({ names }) => names)],

@@ -26,6 +26,13 @@ export const hostTiles = (hosts) => el('ul', { class: 'tiles' }, hosts.map((host
       sign(host.kind), el('b', {}, host.name), el('small', {}, host.me && host.kind === 'good' ? 'this host' : figure)));
 }));
 
+/** @type {(host: ui.Host) => ui.Tag | string} */
+function loss({ loss: ofProbes, link, parity }) {
+  if (!link?.loss_percent) return ofProbes === undefined ? NONE : `${ofProbes} %`;
+  const repaired = `, ${link.remaining_loss_percent.toFixed(2)} % after repair with ${octets(parity ?? 0)}/s`;
+  return el('span', { title: link.repair_why }, `${link.loss_percent.toFixed(2)} %${link.repair === 'on' ? repaired : ''}`);
+}
+
 /** @type {(hosts: ui.Host[]) => ui.Tag} */
 function hostTable(hosts) {
   const heads = ['Host', 'State', 'Latency', 'Loss', 'Path', 'Sent', 'Received', 'Containers', 'Details'];
@@ -35,7 +42,7 @@ function hostTable(hosts) {
       name(host.name),
       told(host.kind, host.me ? `${host.state}, this host` : `${host.state}${lasts(host.since)}`),
       host.rtt === undefined ? NONE : milliseconds(host.rtt),
-      host.loss === undefined ? NONE : `${host.loss} %`,
+      loss(host),
       host.way ? el('span', { title: host.why }, [host.carrier, host.way].filter(Boolean).join(', ')) : NONE,
       host.sent === undefined ? NONE : `${octets(host.sent)}/s`,
       host.received === undefined ? NONE : `${octets(host.received)}/s`,

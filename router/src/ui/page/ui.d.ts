@@ -77,6 +77,10 @@ declare namespace ui {
     rtt?: number;
     /** Percent. */
     loss?: number;
+    /** The loss of the traffic itself, which replaces that of the probes. */
+    link?: api.PeerRow['link'];
+    /** Bytes of parity per second. */
+    parity?: number;
     /** Bytes per second. */
     sent?: number;
     /** Bytes per second. */

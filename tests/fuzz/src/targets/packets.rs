@@ -13,7 +13,7 @@ use crate::pieces::{cut, join, marked};
 const HEAD: usize = 10 + 14;
 
 /// Mark 0: a packet. 1: a bundle. 2: a frame from the local TAP. 3: a packet without its checksum.
-/// 4: half a packet. 7: a part of a multicast packet.
+/// 4: half a packet. 5: parity, for counters from 0 on. 7: a part of a multicast packet.
 pub(super) fn packets(data: &[u8]) -> Seen {
     let mut path = Path::new(Cipher::ChaCha20Poly1305, 1400);
     let mut count = 0;
@@ -23,7 +23,8 @@ pub(super) fn packets(data: &[u8]) -> Seen {
         };
         let frames = match mark & 7 {
             0 => path.receive(FrameKind::Packet, body),
-            1 | 5 => path.receive(FrameKind::Bundle, body),
+            1 => path.receive(FrameKind::Bundle, body),
+            5 => path.receive(FrameKind::Parity, body),
             2 | 6 => {
                 let mut frame = body.to_vec();
                 path.pass_whole(std::iter::once(&mut frame[..]))
@@ -82,6 +83,12 @@ pub(super) fn packets_seeds() -> Vec<Vec<u8>> {
         join([marked(2, &tcp_frame(6000, 1348, 1))]),
         join([marked(0, &six)]),
         join([
+            marked(5, &parity(0b1, 3, packet)),
+            marked(0, packet),
+            marked(5, &parity(0b10_0010, 1, packet)),
+            marked(5, &parity(0b10_0010, 2, packet)),
+        ]),
+        join([
             marked(4, &half(0, &six[..30])),
             marked(4, &half(1, &six[30..])),
         ]),
@@ -90,6 +97,11 @@ pub(super) fn packets_seeds() -> Vec<Vec<u8>> {
             marked(2, &tcp_frame(1300, 0, 1301)),
         ]),
     ]
+}
+
+/// This part of the only shard of a block.
+fn parity(bitmap: u8, part: u8, bytes: &[u8]) -> Vec<u8> {
+    [&[0; 8][..], &[1, 0, part, 1, bitmap], bytes].concat()
 }
 
 /// Lengths in a bundle are little endian.

@@ -90,6 +90,7 @@ mod rekeying;
 mod released;
 mod released_state;
 mod removal;
+mod repair;
 mod repairs;
 mod report;
 mod republished;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use weft_core::node::Input;
-use weft_model::path::PathState;
+use weft_model::path::{Drawback, PathState};
 use weft_model::view::PeerView;
 use weft_sim::figures::cluster::Cluster;
 use weft_sim::net::Impairment;
@@ -147,8 +147,23 @@ impl Scene {
         )
     }
 
+    /// Average time of a request, if each lost packet costs TCP's timeout.
+    fn request_time(&self, relay: Option<usize>) -> Duration {
+        let (loss, rtt) = self.truth(relay);
+        rtt + (rtt + Duration::from_millis(200)) * loss.min(1000) as u32 / 1000
+    }
+
+    /// Whether a request takes much longer than `time`.
+    fn is_slower_than(&self, relay: Option<usize>, time: Duration) -> bool {
+        self.request_time(relay) > time * 5 / 4 + Duration::from_millis(2)
+    }
+
     fn is_clean(&self) -> bool {
         self.relays.iter().all(|relay| self.truth(*relay).0 < 10)
+    }
+
+    fn has_path(&self, state: PathState) -> bool {
+        self.peer(0, 1).paths.iter().any(|path| path.state == state)
     }
 
     fn is_direct(&self) -> bool {
@@ -168,7 +183,8 @@ impl Scene {
 fn loss_is_avoided(seeds: u64) {
     for (there, back, goal) in [(100, 100, 10), (100, 0, 10), (30, 30, 60), (30, 0, 60)] {
         let mut times = Vec::from_iter((0..seeds).map(|seed| {
-            let mut scene = Scene::new(seed);
+            // At these losses, only a near relay pays.
+            let mut scene = Scene::new(seed * 3);
             scene.cluster.world.net.impair(0, 1, link(there, 0));
             scene.cluster.world.net.impair(1, 0, link(back, 0));
             let left = scene.until(goal * 4, |scene| {
@@ -218,11 +234,16 @@ fn best_path_is_found(seed: u64) {
         .filter(|(loss, _)| *loss == 0);
     let Some((_, best)) = clean.min() else { return };
     let much_slower = (best * 2).max(best + Duration::from_millis(20));
-    for (loss, rtt) in scene.relays.map(|relay| scene.truth(relay)) {
-        assert!(
-            loss == 0 && rtt < much_slower * 11 / 10,
-            "{loss}, {rtt:?} against {best:?}"
-        );
+    for relay in scene.relays {
+        let (loss, rtt) = scene.truth(relay);
+        // A lossy path stays if requests would take longer on the clean one.
+        let is_good = if loss == 0 {
+            rtt < much_slower * 11 / 10
+        } else {
+            scene.request_time(relay) < best * 2
+        };
+        assert!(is_good, "{loss}, {rtt:?} against {best:?}");
+        assert!(!scene.is_slower_than(relay, scene.request_time(None)));
     }
     assert!(scene.is_direct() || scene.truth(None) >= (0, much_slower * 9 / 10));
 
@@ -304,13 +325,7 @@ fn equally_bad_links(seed: u64) {
     scene.assert_changes(2);
     assert!(datagrams < usual * 2, "{datagrams} against {usual}");
     assert!(scene.peer(0, 1).lasting_loss.is_some());
-    assert!(
-        scene
-            .peer(0, 1)
-            .paths
-            .iter()
-            .any(|path| path.state == PathState::AlsoLossy)
-    );
+    assert!(scene.has_path(PathState::AlsoLossy));
 
     scene.impair_uplink(CLEAN);
     scene.until(60, |scene| scene.peer(0, 1).lasting_loss.is_none());
@@ -423,6 +438,128 @@ fn a_detour_does_not_cut_the_pairs_that_its_link_relays() {
 }
 
 #[test]
+fn a_far_relay_loses_against_a_lossy_path() {
+    let mut scene = Scene::new(0);
+    scene.impair(0, 1, link(20, 0));
+    scene.impair(0, 2, link(0, 100));
+    scene.run(300);
+    scene.assert_changes(0);
+    assert!(scene.peer(0, 1).lasting_loss.is_some());
+    assert!(scene.has_path(PathState::Worse(Drawback::Slower)));
+}
+
+#[test]
+fn a_path_with_short_outages_is_left() {
+    for seed in 0..3 {
+        let mut scene = Scene::new(seed * 3);
+        let mut direct = 0;
+        for period in 0..60 {
+            for (impairment, millis) in [(link(1000, 0), 150), (CLEAN, 100)] {
+                scene.impair(0, 1, impairment);
+                scene.step();
+                scene.cluster.world.run_for(Duration::from_millis(millis));
+            }
+            scene.run(3);
+            direct += u32::from(period >= 10 && !scene.relays.iter().all(Option::is_some));
+        }
+        assert_eq!(direct, 0);
+        scene.assert_changes(5);
+    }
+}
+
+#[test]
+fn a_full_uplink_does_not_hide_the_loss_of_one_path() {
+    for seed in 0..3 {
+        let mut scene = Scene::new(seed * 3);
+        scene.rate = TRANSFER;
+        for other in scene.hosts() {
+            let loss = if other == 1 { 50 } else { 0 };
+            scene.cluster.world.net.impair(0, other, link(loss, 30));
+        }
+        scene.until(40, |scene| scene.relays[0].is_some());
+        scene.run(200);
+        scene.assert_changes(1);
+    }
+}
+
+#[test]
+fn an_outage_leaves_no_loss_behind() {
+    let mut scene = Scene::new(0);
+    scene.rate = 0;
+    scene.run(60);
+    scene.impair_uplink(link(1000, 0));
+    scene.run(20);
+    scene.impair_uplink(CLEAN);
+    scene.run(10);
+    let paths = scene.peer(0, 1).paths;
+    let current = paths.iter().find(|path| path.in_use).unwrap();
+    assert!(current.loss_percent <= Some(0), "{current:?}");
+}
+
+/// A relay's link to host 0.
+#[derive(Clone, Copy, Debug)]
+enum Relay {
+    Far(u64),
+    /// It carries so many bytes per second, and has a queue beyond that.
+    Narrow(u64),
+    Policed(u64),
+    /// It has this flaw in the second half of each minute.
+    Flapping(Impairment),
+}
+
+fn no_detour_stays_worse(seed: u64) {
+    let mut scene = Scene::new(seed);
+    let hosts = scene.hosts();
+    let random = scene.cluster.world.random();
+    let direct = link(20 + random.range(80), 0);
+    let demand = [REQUESTS, TRANSFER][random.range(2) as usize];
+    let relays = Vec::from_iter(hosts.map(|_| match random.range(5) {
+        0 => Relay::Far(random.range(100)),
+        1 => Relay::Narrow(TRANSFER / (2 + random.range(20))),
+        2 => Relay::Policed(TRANSFER / (2 + random.range(20))),
+        3 => Relay::Flapping(link(0, 150)),
+        _ => Relay::Flapping(link(200, 0)),
+    }));
+    scene.impair(0, 1, direct);
+
+    let mut worse_for = 0;
+    for second in 0..600 {
+        scene.rate = demand;
+        for (host, relay) in relays.iter().enumerate().skip(2) {
+            let is_used = scene.relays[0] == Some(host);
+            let impairment = match *relay {
+                Relay::Far(millis) => link(0, millis),
+                Relay::Narrow(rate) | Relay::Policed(rate) if is_used && rate < demand => {
+                    scene.rate = rate;
+                    match relay {
+                        Relay::Narrow(_) => link(1, 40),
+                        _ => link(30, 0),
+                    }
+                }
+                Relay::Flapping(flaw) if second % 60 >= 30 => flaw,
+                _ => CLEAN,
+            };
+            scene.impair(0, host, impairment);
+        }
+        scene.run(1);
+
+        let is_slower = scene.is_slower_than(scene.relays[0], scene.request_time(None));
+        let is_worse = is_slower || scene.rate < demand * 4 / 5;
+        worse_for = if is_worse { worse_for + 1 } else { 0 };
+        assert!(
+            worse_for <= 20,
+            "{second} s: {direct:?} {demand} {relays:?} {:?}",
+            scene.relays
+        );
+    }
+}
+
+#[test]
+fn far_narrow_and_flapping_relays_are_soon_left() {
+    (0..12).for_each(no_detour_stays_worse);
+}
+
+#[test]
 fn the_probes_end_with_the_traffic() {
     let mut scene = Scene::new(0);
     let at_rest = |scene: &mut Scene| {
@@ -445,6 +582,7 @@ fn the_probes_end_with_the_traffic() {
 fn many_networks() {
     loss_is_avoided(100);
     (15..200).for_each(best_path_is_found);
+    (12..200).for_each(no_detour_stays_worse);
 }
 
 #[test]

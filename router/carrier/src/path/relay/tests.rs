@@ -57,6 +57,7 @@ fn entry(number: PeerNumber, transport: &Arc<Transport>, path: Path) -> PeerEntr
         transport: Some(transport.clone()),
         path: Some(path),
         transit: None,
+        protection: None,
         prefixes: vec!["10.32.0.0/12".parse().unwrap()],
         mtu: Some(MTU),
     }

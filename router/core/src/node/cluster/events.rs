@@ -123,7 +123,7 @@ impl Cluster {
                 self.peers.remove_receiver(local_index);
                 self.changes.mark_tunnels();
             }
-            SessionEvent::Mtu { .. } => self.changes.mark_tunnels(),
+            SessionEvent::Mtu { .. } | SessionEvent::Repair { .. } => self.changes.mark_tunnels(),
             SessionEvent::Path { peer, path } => {
                 self.changes.mark_tunnels();
                 if let Some(batch) = self.peers.on_path(now, peer, path, &mut self.replica) {

@@ -51,6 +51,7 @@ impl Peers {
                     path,
                     source: path.and_then(|p| self.path_source.get(&p).copied()),
                     path_mtu: session.path_mtu,
+                    needs_udp: session.needs_udp,
                     mac_taken: owners.get(&vxlan_mac(&session.peer)) != Some(&session.peer),
                 })
             })

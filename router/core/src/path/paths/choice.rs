@@ -37,6 +37,8 @@ pub(super) struct Candidate {
     pub(super) rank: Rank,
     pub(super) shortest: Option<Duration>,
     pub(super) is_faster: bool,
+    /// Requests or transfers would suffer on it, by the trial's measurements.
+    pub(super) is_worse: bool,
     /// Empty without a trial.
     pub(super) comparison: Comparison,
 }
@@ -70,9 +72,10 @@ pub(super) fn choose(current: Current, others: &[Candidate]) -> Option<(Path, Re
     };
 
     let order = |one: &&Candidate| (one.rank.preference, one.shortest);
-    if others.iter().any(|one| one.comparison.wins(cause)) {
+    let rivals = others.iter().filter(|one| !one.is_worse);
+    if rivals.clone().any(|one| one.comparison.wins(cause)) {
         // Chance decides which of several good paths wins first.
-        let good = others.iter().filter(|one| one.comparison.leads(cause));
+        let good = rivals.filter(|one| one.comparison.leads(cause));
         return Some((good.min_by_key(order)?.path, Reason::Better(cause)));
     }
 
@@ -128,6 +131,7 @@ mod tests {
                 rank: rank(Class::Relayed),
                 shortest: tally(*relay).shortest,
                 is_faster: relay.1 < direct.1,
+                is_worse: false,
                 comparison: Comparison { current: tally(direct), rival: tally(*relay) },
             }).collect();
 

@@ -13,10 +13,13 @@ use std::time::Duration;
 
 use super::choice::Reason;
 use super::known::{Known, Origin};
+use super::review::Regrets;
 use super::{Activity, MAX_RELAYS, Paths, SAMPLES};
 use crate::crypto::Random;
-use crate::path::load::Load;
+use crate::path::load::{Load, Rate};
 use crate::path::probation::{self, Probation, Step};
+use crate::path::repair::{Conditions, Evidence};
+use crate::path::suspicion::Suspicion;
 use crate::path::trial::{BY_CHANCE, Cause, Rival, Round, Trial};
 use weft_model::Now;
 use weft_model::path::{Flaw, Path};
@@ -42,6 +45,39 @@ pub(crate) struct Permit {
     pub(crate) loss_trial: bool,
     pub(crate) delay_trial: bool,
     pub(crate) probation: bool,
+    /// Queueing delay that this host's other links have too.
+    pub(crate) uplink_delay: Duration,
+}
+
+/// State of the search for a better path than the current one.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Detours {
+    /// Traffic in both directions.
+    pub(super) rate: Rate,
+    pub(super) evidence: Evidence,
+    /// When the peer last differed in its relay. A part of the rate then takes other links.
+    peer_elsewhere: Option<Now>,
+    suspicion: Suspicion,
+    pub(super) trial: Option<Trial>,
+    /// The last trial had no rivals, because detours are off.
+    pub(super) is_kept: bool,
+    last_round: Now,
+    last_busy: Now,
+    /// Earliest time for a search for a much faster path.
+    next_search: Now,
+    /// Since when the detour has been worse than the path that it avoids.
+    pub(super) worse_since: Option<Now>,
+    pub(super) regrets: Regrets,
+}
+
+impl Detours {
+    /// Drops all findings about the current path.
+    pub(super) fn restart(&mut self) {
+        self.evidence = Evidence::default();
+        self.suspicion = Suspicion::default();
+        self.trial = None;
+        self.worse_since = None;
+    }
 }
 
 /// Echo requests with consecutive nonces.
@@ -63,14 +99,39 @@ pub(crate) struct Probes {
 impl Paths {
     /// Counts inner packets, in either direction.
     pub(crate) fn on_traffic(&mut self, packets: u64, bytes: u64) {
-        self.suspicion.on_packets(packets);
-        self.rate.add(bytes);
+        self.detours.suspicion.on_packets(packets);
+        self.detours.rate.add(bytes);
+    }
+
+    pub(crate) fn set_evidence(&mut self, evidence: Evidence) {
+        self.detours.evidence = evidence;
+    }
+
+    pub(crate) fn conditions(&self, now: Now) -> Option<Conditions> {
+        Some(Conditions {
+            rtt: self.shortest()?,
+            queue: self.in_use()?.capacity.queue(now),
+        })
+    }
+
+    /// Whether the pair's traffic meets a queue.
+    pub(crate) fn is_queued(&self) -> bool {
+        self.in_use()
+            .is_some_and(|known| known.capacity.load == Load::Queued)
+    }
+
+    /// Time that the current path's round trip has beyond its shortest one ever.
+    pub(crate) fn delay(&self) -> Duration {
+        let delay = self
+            .in_use()
+            .and_then(|known| known.rtt.smoothed()?.checked_sub(known.minimum));
+        delay.unwrap_or_default()
     }
 
     /// Notes where a datagram of the peer came from.
     pub(crate) fn on_arrival(&mut self, now: Now, from: Path) {
         if from.relay() != self.current.and_then(Path::relay) {
-            self.peer_elsewhere = Some(now);
+            self.detours.peer_elsewhere = Some(now);
         }
     }
 
@@ -79,16 +140,16 @@ impl Paths {
     }
 
     pub(crate) fn is_on_trial(&self) -> bool {
-        self.trial.is_some()
+        self.detours.trial.is_some()
     }
 
     pub(super) fn trial_cause(&self) -> Option<Cause> {
-        self.trial.as_ref().map(|trial| trial.cause)
+        self.detours.trial.as_ref().map(|trial| trial.cause)
     }
 
     /// Whether a trial has just begun, and needs relays and uplinks.
     pub(crate) fn wants_rivals(&self) -> bool {
-        self.trial.as_ref().is_some_and(Trial::is_new)
+        self.detours.trial.as_ref().is_some_and(Trial::is_new)
     }
 
     /// Longest round trip to a relay that could win the running trial.
@@ -105,7 +166,7 @@ impl Paths {
 
     /// Loss in percent that no other path avoids.
     pub(crate) fn lasting_loss(&self) -> Option<u8> {
-        self.suspicion.lasting_loss()
+        self.detours.suspicion.lasting_loss()
     }
 
     /// Shortest recent round trip of the current path, once there are enough samples.
@@ -147,34 +208,38 @@ impl Paths {
         random: &mut Random,
     ) -> Probes {
         let mut probes = Probes::default();
-        if now.since(self.last_round) < ROUND {
+        if now.since(self.detours.last_round) < ROUND {
             return probes;
         }
-        self.last_round = now;
+        self.detours.last_round = now;
         if activity.busy {
-            self.last_busy = now;
+            self.detours.last_busy = now;
         }
 
-        let is_full = self.update_load(now);
+        let is_loaded = self.update_load(now);
+        // A queue before all paths does not explain a loss on one of them.
+        let is_shared = self.is_queued() && permit.uplink_delay * 2 > self.delay();
+        let is_full = is_loaded && !is_shared;
         let is_slow = !self.grace.is_zero() || self.slack() > SLUGGISH;
         let may_judge = activity.busy && !activity.silent && !is_slow;
-        self.suspicion.expire(now);
+        self.detours.suspicion.expire(now);
         if may_judge && !is_full {
             self.begin_trial(now, permit);
             probes.bursts = self.continue_trial(now, permit, random);
         } else {
             self.end_trial();
-            self.suspicion.excuse();
+            self.detours.suspicion.excuse();
         }
         if is_full || !activity.busy {
-            self.suspicion.end_lasting_loss();
+            self.detours.suspicion.end_lasting_loss();
         }
 
         if may_judge && self.trial_cause() != Some(Cause::Loss) {
-            probes.watch = self.suspicion.take_probes();
+            probes.watch = self.detours.suspicion.take_probes();
         }
         if permit.detours && self.grace.is_zero() {
             self.avoid_unsteady(now);
+            self.review_detour(now, may_judge);
             probes
                 .bursts
                 .extend(self.continue_probations(now, permit, random));
@@ -184,12 +249,13 @@ impl Paths {
 
     /// Returns whether the pair's traffic fills the current path.
     fn update_load(&mut self, now: Now) -> bool {
-        self.rate.update(now);
+        self.detours.rate.update(now);
         let is_split = self
+            .detours
             .peer_elsewhere
             .is_some_and(|at| now.since(at) <= ROUND * 2);
         let carried = if is_split { Duration::ZERO } else { ROUND };
-        let rate = self.rate.per_second();
+        let rate = self.detours.rate.per_second();
         let Some(current) = self.current.and_then(|path| self.find(path)) else {
             return false;
         };
@@ -203,21 +269,23 @@ impl Paths {
             return;
         };
 
-        let may_search = permit.detours && permit.delay_trial && now >= self.next_search;
-        let cause = match (self.trial_cause(), self.suspicion.cause(now, rtt)) {
+        let may_search = permit.detours && permit.delay_trial && now >= self.detours.next_search;
+        let is_heavy = self.detours.evidence.is_heavy;
+        let suspected = self.detours.suspicion.cause(now, rtt, is_heavy);
+        let cause = match (self.trial_cause(), suspected) {
             (Some(Cause::Delay), Some(Cause::Loss)) => Cause::Loss,
             (None, Some(Cause::Loss)) if permit.loss_trial => Cause::Loss,
             (None, Some(Cause::Delay)) if may_search => {
-                self.suspicion.on_search(now, rtt);
+                self.detours.suspicion.on_search(now, rtt);
                 Cause::Delay
             }
             _ => return,
         };
-        self.trial = Some(Trial::new(cause, current));
+        self.detours.trial = Some(Trial::new(cause, current));
     }
 
     /// The other paths, best first. TCP hides its loss, so it can't be compared.
-    fn rivals(&self) -> Vec<Rival> {
+    fn rivals(&self, now: Now) -> Vec<Rival> {
         let mut others: Vec<_> = self
             .others()
             .filter(|known| known.path.tcp().is_none())
@@ -227,6 +295,7 @@ impl Paths {
         let rival = |known: &Known| Rival {
             path: known.path,
             is_avoided: known.is_avoided(),
+            is_worse: self.drawback(now, known).is_some(),
         };
         others.into_iter().map(rival).collect()
     }
@@ -235,15 +304,17 @@ impl Paths {
         // Without detours, a trial only measures the loss for the warning.
         let has_rivals = permit.detours && self.is_on_trial();
         let rivals = if has_rivals {
-            self.rivals()
+            self.rivals(now)
         } else {
             Vec::new()
         };
-        let Some(trial) = &mut self.trial else {
+        let is_queued = self.is_queued();
+        let drawbacks: Vec<_> = self.known.iter().map(|k| self.drawback(now, k)).collect();
+        let Some(trial) = &mut self.detours.trial else {
             return Vec::new();
         };
 
-        match trial.next_round(&rivals) {
+        match trial.next_round(&rivals, self.detours.evidence.is_heavy) {
             Round::Probe(bursts) => {
                 let mut all = Vec::new();
                 for (path, count) in bursts {
@@ -258,11 +329,16 @@ impl Paths {
                 return all;
             }
             Round::Cleared if trial.cause == Cause::Delay => {}
-            Round::Cleared => self.suspicion.on_cleared(now),
+            Round::Cleared => self.detours.suspicion.on_cleared(now),
+            // The host's own uplink overflows, unless another path has been spared.
+            Round::NoAlternative { .. } if is_queued && drawbacks.iter().all(Option::is_none) => {
+                self.detours.suspicion.on_overflow(now);
+            }
             Round::NoAlternative { percent } => {
-                self.suspicion.on_no_alternative(now, percent);
-                self.is_kept = !permit.detours;
-                for known in &mut self.known {
+                self.detours.suspicion.on_no_alternative(now, percent);
+                self.detours.is_kept = !permit.detours;
+                for (known, drawback) in self.known.iter_mut().zip(drawbacks) {
+                    known.drawback = drawback;
                     let tally = trial.compare(known.path).rival;
                     known.shared_loss = (tally.lost > BY_CHANCE).then(|| tally.percent());
                 }
@@ -274,7 +350,7 @@ impl Paths {
 
     /// Ends the trial, and forgets the additional relays that it needed.
     pub(super) fn end_trial(&mut self) {
-        if self.trial.take().is_none() {
+        if self.detours.trial.take().is_none() {
             return;
         }
 
@@ -287,7 +363,9 @@ impl Paths {
 
     /// Avoids the current path, and the other losers of the trial that would replace its winner.
     pub(super) fn avoid_losers(&mut self, now: Now, winner: Path) {
-        let Some(trial) = &self.trial else { return };
+        let Some(trial) = &self.detours.trial else {
+            return;
+        };
 
         let mut losers = Vec::new();
         for known in &self.known {
@@ -295,11 +373,11 @@ impl Paths {
             let comes_first = self.rank(known.path) < self.rank(winner) && !known.is_avoided();
             let tally = trial.tally(known.path);
             if (is_current || comes_first) && tally.sent > 0 {
-                let rate = is_current.then(|| self.rate.per_second());
-                losers.push((
-                    known.path,
-                    Probation::new(now, trial.cause.flaw(tally, trial.tally(winner)), rate),
-                ));
+                let rate = is_current.then(|| self.detours.rate.per_second());
+                let flaw = trial.cause.flaw(tally, trial.tally(winner));
+                let mut probation = Probation::new(now, flaw, rate);
+                probation.left = self.on_trial().filter(|_| is_current);
+                losers.push((known.path, probation));
             }
         }
 
@@ -327,7 +405,7 @@ impl Paths {
         random: &mut Random,
     ) -> Vec<Requests> {
         let detour = self.shortest();
-        let is_unused = now.since(self.last_busy) >= UNUSED_AFTER;
+        let is_unused = now.since(self.detours.last_busy) >= UNUSED_AFTER;
 
         let mut all = Vec::new();
         for known in &mut self.known {
@@ -339,7 +417,7 @@ impl Paths {
             };
 
             let heavy_rate =
-                Some(self.rate.per_second()).filter(|rate| known.capacity.is_heavy(*rate));
+                Some(self.detours.rate.per_second()).filter(|rate| known.capacity.is_heavy(*rate));
             match probation.step(now, detour, heavy_rate) {
                 Step::Wait => {}
                 Step::Probe if !permit.probation => {}
@@ -362,6 +440,7 @@ impl Paths {
     /// Handles a reply to the request of a trial or a probation.
     pub(super) fn on_burst_reply(&mut self, now: Now, path: Path, nonce: u64) {
         let of_trial = self
+            .detours
             .trial
             .as_mut()
             .and_then(|trial| trial.on_reply(now, path, nonce));
@@ -386,14 +465,14 @@ impl Paths {
         let mut lost = 0;
         while let Some(is_answered) = known.history.take_settled() {
             if is_answered {
-                self.suspicion.on_reply();
+                self.detours.suspicion.on_reply();
                 continue;
             }
 
             lost += 1;
-            self.suspicion.on_loss();
+            self.detours.suspicion.on_loss();
             known.capacity.on_loss();
-            if self.suspicion.has_several_losses() {
+            if self.detours.suspicion.has_several_losses() {
                 known.last_loss = Some(now);
             }
         }
@@ -414,8 +493,10 @@ impl Paths {
             .look_up(next)
             .and_then(|known| Some(known.probation.as_ref()?.flaw));
         match (flaw, reason) {
-            (Some(Flaw::Slow { .. }), Reason::Gone) => self.next_search = now.plus(AFTER_OUTAGE),
-            (Some(Flaw::Slow { .. }), _) => self.next_search = now.plus(AFTER_LOSS),
+            (Some(Flaw::Slow { .. }), Reason::Gone) => {
+                self.detours.next_search = now.plus(AFTER_OUTAGE)
+            }
+            (Some(Flaw::Slow { .. }), _) => self.detours.next_search = now.plus(AFTER_LOSS),
             _ => {}
         }
     }

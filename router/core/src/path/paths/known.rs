@@ -8,7 +8,7 @@ use crate::path::mtu::Mtu;
 use crate::path::probation::Probation;
 use crate::path::rtt::Rtt;
 use weft_model::Now;
-use weft_model::path::Path;
+use weft_model::path::{Drawback, Path};
 
 /// How long an answer proves that a path works.
 const PROOF: Duration = Duration::from_secs(5);
@@ -51,9 +51,11 @@ pub(super) struct Known {
     pub(super) shortest: [Option<Duration>; 2],
     group_start: Now,
     samples_before_group: u32,
-    latest: Duration,
+    pub(super) latest: Duration,
     /// Loss in percent in the last trial, if that found no better path.
     pub(super) shared_loss: Option<u8>,
+    /// Its drawback in that trial.
+    pub(super) drawback: Option<Drawback>,
     /// Shortest round trip ever.
     pub(super) minimum: Duration,
     pub(super) samples: u32,
@@ -93,6 +95,7 @@ impl Known {
             samples_before_group: 0,
             latest: Duration::MAX,
             shared_loss: None,
+            drawback: None,
             capacity: Capacity::default(),
             last_loss: None,
             left: None,

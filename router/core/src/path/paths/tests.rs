@@ -198,7 +198,7 @@ fn other_sources_are_tried_while_the_peer_is_silent_and_left_for_the_kernel_s_ch
     );
     paths.add_sources(&own);
     assert_eq!(paths.to_try(), [path(1), from(1, 1), from(2, 1)]);
-    assert_eq!(paths.list().len(), 1, "none has answered");
+    assert_eq!(paths.list(secs(0)).len(), 1, "none has answered");
     let busy = Activity {
         busy: true,
         silent: false,
@@ -251,7 +251,7 @@ proptest! {
                     paths.on_echo(now, path(n), 5);
                 }
             }
-            let known = paths.list();
+            let known = paths.list(secs(0));
             prop_assert!(known.len() <= MAX_RECORDED + MAX_HEARD + MAX_RELAYS + 2);
             prop_assert_eq!(known.iter().filter(|known| known.in_use).count(), 1);
             prop_assert_eq!(paths.to_try().len(), known.len());

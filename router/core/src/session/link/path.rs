@@ -19,10 +19,11 @@ use weft_model::{NodeId, Now};
 const OFFER_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Link {
-    pub(super) fn report_path(&self, before: Option<Path>, out: &mut Vec<SessionEvent>) {
+    pub(super) fn report_path(&mut self, before: Option<Path>, out: &mut Vec<SessionEvent>) {
         if let Some(path) = self.paths.current()
             && before != Some(path)
         {
+            self.restart_measuring();
             let peer = self.peer;
             out.push(SessionEvent::Path { peer, path });
         }

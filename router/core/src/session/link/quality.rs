@@ -15,11 +15,46 @@ use weft_model::wire::FrameKind;
 pub(super) struct Quality {
     /// The path for other pairs, if it is not the current one.
     transit: Option<Path>,
-    lasting_loss: Option<u8>,
+    pub(super) lasting_loss: Option<u8>,
     distance: Option<Duration>,
 }
 
+/// Most other links that show whether a queue is at this host's uplink.
+const WITNESSES: usize = 3;
+
+/// Measures the delay that other links share, while one link has both a queue and heavy loss.
+pub(in crate::session) fn uplink_delay(
+    now: Now,
+    links: &mut [&mut Link],
+    registry: &mut Registry,
+    out: &mut Vec<SessionEvent>,
+) -> Duration {
+    let is_in_question = |link: &Link| link.paths.is_queued() && link.repair.evidence(now).is_heavy;
+    if !links.iter().any(|link| is_in_question(link)) {
+        return Duration::ZERO;
+    }
+
+    let witnesses = links
+        .iter_mut()
+        .filter(|link| link.current.is_some() && !link.paths.is_queued() && !link.silent);
+    let mut longest = Duration::ZERO;
+    for link in witnesses.take(WITNESSES) {
+        if let Some(path) = link.paths.current()
+            && registry.measuring.take_watch(now)
+        {
+            link.send_echo_request(now, path, registry, out);
+        }
+        longest = longest.max(link.paths.delay());
+    }
+    longest
+}
+
 impl Link {
+    /// Loss in percent that neither another path nor repair avoids.
+    pub(in crate::session) fn lasting_loss(&self) -> Option<u8> {
+        self.reported_quality.lasting_loss
+    }
+
     pub(super) fn measure_quality(
         &mut self,
         now: Now,
@@ -36,6 +71,7 @@ impl Link {
         let permit = registry.measuring.permit(now, registry.detours);
         let was_on_trial = self.paths.is_on_trial();
         let activity = self.activity(now);
+        self.paths.set_evidence(self.repair.evidence(now));
         let probes = self
             .paths
             .next_round(now, activity, permit, &mut registry.random);
@@ -83,7 +119,10 @@ impl Link {
                 .paths
                 .transit()
                 .filter(|path| Some(*path) != self.paths.current()),
-            lasting_loss: self.paths.lasting_loss(),
+            lasting_loss: self
+                .paths
+                .lasting_loss()
+                .filter(|_| !self.repair.is_complete(now)),
             distance: self.distance.rtt(),
         };
         if quality != self.reported_quality {

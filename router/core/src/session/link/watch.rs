@@ -31,6 +31,7 @@ impl Link {
         self.report_silence(now, out);
 
         self.look_for_paths(now, registry, out);
+        self.measure_loss(now, registry, out);
         self.measure_quality(now, registry, out);
         if !self.waits_for_network(now, registry) {
             self.dial_if_due(now);
@@ -78,6 +79,7 @@ impl Link {
         }
         if passed.packets > 0 {
             self.paths.on_traffic(passed.packets, passed.bytes);
+            self.repair.on_sent(passed.sent_bytes);
             self.on_wanted(now);
         }
         if passed.relayed {

@@ -192,6 +192,7 @@ impl Connected {
             tcp_port: config.options.tcp_port.and_then(NonZeroU16::new),
             relay: !config.options.no_relay,
             detours: !config.options.no_detours,
+            repair: !config.options.no_repair,
             trusted_subnets: self.trusted_subnets.clone(),
             esp: self.esp.clone(),
             vm: self.node.vm,
