@@ -155,3 +155,6 @@ fn finish(encoder: &mut Encoder, now: Instant, route: Route<'_>, protection: Pro
     });
     parity
 }
+
+#[cfg(test)]
+mod tests;
