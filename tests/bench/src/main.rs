@@ -22,6 +22,7 @@ mod multicast;
 mod names;
 mod pair;
 mod published;
+mod repair;
 mod report;
 mod schedulers;
 mod starts;
@@ -100,7 +101,7 @@ impl Section {
     }
 }
 
-const SECTIONS: [Section; 17] = [
+const SECTIONS: [Section; 18] = [
     Section {
         name: "tunnels",
         heading: "Tunnels",
@@ -115,6 +116,11 @@ const SECTIONS: [Section; 17] = [
         name: "lossy-link",
         heading: "A lossy link",
         of: Of::Pairs(lossy_link::LOSSY_LINK),
+    },
+    Section {
+        name: "repair",
+        heading: "Repair",
+        of: Of::Pairs(repair::REPAIR),
     },
     Section {
         name: "rules",

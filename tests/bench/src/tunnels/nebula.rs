@@ -4,7 +4,7 @@ use weft_lab::Host;
 
 use crate::pair::{Pair, Testbed};
 
-pub(super) fn make() -> Pair {
+pub(crate) fn make() -> Pair {
     start(Testbed::new("nebula"), None)
 }
 

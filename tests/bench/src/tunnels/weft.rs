@@ -20,6 +20,12 @@ pub(crate) fn make() -> Pair {
     between(lab, hosts)
 }
 
+pub(crate) fn make_without_repair() -> Pair {
+    let (lab, hosts) = testbed("weft-no-repair");
+    lab.cluster_with(&hosts, [&["--no-repair"]; 2]);
+    between(lab, hosts)
+}
+
 /// With a third member.
 pub(crate) fn make_with_relay() -> Pair {
     let pair = make();
