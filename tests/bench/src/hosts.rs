@@ -134,7 +134,7 @@ fn cluster_status(lab: &Lab, hosts: &[Host], asking: usize, silent: usize) -> f6
 }
 
 /// Whether the machine uses less than one processor for a moment.
-fn is_idle() -> bool {
+pub(crate) fn is_idle() -> bool {
     let (time, before) = (Duration::from_millis(400), busy_seconds());
     std::thread::sleep(time);
     busy_seconds() - before < time.as_secs_f64()

@@ -8,6 +8,7 @@
 
 mod busy;
 mod clients;
+mod commands;
 mod contest;
 mod cycles;
 mod deployments;
@@ -101,7 +102,7 @@ impl Section {
     }
 }
 
-const SECTIONS: [Section; 18] = [
+const SECTIONS: [Section; 19] = [
     Section {
         name: "tunnels",
         heading: "Tunnels",
@@ -176,6 +177,11 @@ const SECTIONS: [Section; 18] = [
         name: "docker",
         heading: "Starting containers with Docker",
         of: Of::Other(starts::by_docker),
+    },
+    Section {
+        name: "commands",
+        heading: "Commands",
+        of: Of::Other(commands::measure),
     },
     Section {
         name: "cycles",

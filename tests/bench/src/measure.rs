@@ -324,6 +324,16 @@ pub(crate) fn busy_seconds() -> f64 {
 
 /// CPU time of a process in seconds, including system time (`proc_pid_stat(5)`).
 pub(crate) fn cpu(pid: u32) -> f64 {
+    seconds_in_stat(pid, 12)
+}
+
+/// The same for the children of a process that have ended.
+pub(crate) fn cpu_of_children(pid: u32) -> f64 {
+    seconds_in_stat(pid, 14)
+}
+
+/// Sum of a user time and the system time after it. `first` counts from the program's name.
+fn seconds_in_stat(pid: u32, first: usize) -> f64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat"))
         .expect("a stat line of a running process");
     let fields: Vec<&str> = text
@@ -337,7 +347,7 @@ pub(crate) fn cpu(pid: u32) -> f64 {
             .parse::<f64>()
             .expect("a stat line of a running process")
     };
-    (ticks(12) + ticks(13)) / 100.0
+    (ticks(first) + ticks(first + 1)) / 100.0
 }
 
 /// Resident memory of a process in megabytes.
