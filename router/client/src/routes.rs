@@ -115,6 +115,7 @@ routes! {
     RELEASE_PORT: Post<ReleaseRequest, Vec<PortReservation>> = "/v1/ports/release";
     OBJECTS: Get<Objects> = "/v1/objects";
     CHECK_CHANGES: Post<Vec<Change>, Option<Refusal>> = "/v1/objects/check";
+    MAKE_CHANGES: Post<Vec<Change>, Vec<Refusal>> = "/v1/objects/changes";
 
     // Policy
     POLICY: Get<PolicyView> = "/v1/policy";

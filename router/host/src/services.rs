@@ -1,6 +1,7 @@
 //! Services on this host: published ports, balancing, health checks and names.
 
-pub mod commands;
+pub mod changes;
+mod commands;
 pub mod connections;
 pub mod declared;
 mod drain;

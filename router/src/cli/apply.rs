@@ -1,5 +1,6 @@
 //! `weft export` and `weft apply`: the cluster's networks, services, names and rules as one file.
 
+mod batch;
 mod export;
 mod file;
 mod plan;
@@ -7,7 +8,7 @@ mod step;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -31,8 +32,8 @@ const REPLAN_DELAY: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Checks the whole file, makes the changes and prints them. If the cluster refuses a change, the
-earlier ones remain. Objects that the file lacks are listed. --prune deletes them, except those
+Checks the whole file, makes the changes and prints them. If the cluster refuses a change, those
+already made remain. Objects that the file lacks are listed. --prune deletes them, except those
 of an absent section, of containers and of Compose projects.
 
 Examples:
@@ -65,13 +66,19 @@ struct Report {
 
 /// A run that has ended before its last step.
 #[derive(Debug, thiserror::Error)]
-#[error("{step}: {cause:#}")]
+#[error("{}: {}", failed[0].step, failed[0].cause)]
 struct Stopped {
-    step: String,
-    cause: anyhow::Error,
     applied: Vec<String>,
-    /// The steps after the failed one.
+    /// Never empty.
+    failed: Vec<Failure>,
+    /// The steps that were not tried.
     remaining: Vec<String>,
+}
+
+#[derive(Debug)]
+struct Failure {
+    step: String,
+    cause: String,
 }
 
 pub(super) fn export(client: &Client) -> Result<()> {
@@ -100,7 +107,7 @@ pub(super) fn apply(args: &ApplyArgs, client: &Client) -> Result<()> {
     };
     let changes = match args.dry_run {
         true => plan.steps.iter().flat_map(Step::describe).collect(),
-        false => execute(plan.steps, |step| step.execute(client), replan)
+        false => execute(plan.steps, |steps| batch::send(steps, client), replan)
             .inspect_err(|stopped| eprint!("{}", progress_text(stopped)))?,
     };
 
@@ -172,40 +179,65 @@ fn check_rules(
 /// A step can fail because another run was faster, so a failure leads to a new plan. The second
 /// failure of a step ends the run. Nothing is undone, because another run may rely on it.
 fn execute(
-    steps: Vec<Step>,
-    send: impl Fn(&Step) -> Result<()>,
+    mut steps: Vec<Step>,
+    send: impl Fn(&[Step]) -> Result<Vec<Refusal>>,
     replan: impl Fn() -> Result<Vec<Step>>,
 ) -> Result<Vec<String>, Stopped> {
-    let mut steps = VecDeque::from(steps);
     let mut applied = Vec::new();
-    let mut failed = BTreeSet::new();
+    let mut failed_before = BTreeSet::new();
 
-    while let Some(step) = steps.pop_front() {
-        let lines = step.describe();
-        let Err(cause) = send(&step) else {
-            applied.extend(lines);
+    while !steps.is_empty() {
+        let sent: Vec<Step> = steps.drain(..batch::length(&steps)).collect();
+        let answer = send(&sent);
+
+        let mut failed = Vec::new();
+        for (index, step) in sent.iter().enumerate() {
+            match cause_of_failure(&answer, index) {
+                None => applied.extend(step.describe()),
+                Some(cause) => failed.push(Failure {
+                    step: step.summary(),
+                    cause,
+                }),
+            }
+        }
+        if failed.is_empty() {
             continue;
-        };
+        }
 
-        let step = lines.join(", ");
-        let is_first_failure = failed.insert(step.clone());
+        let is_first_failure = failed.iter().all(|one| !failed_before.contains(&one.step));
         let Some(Ok(next)) = is_first_failure.then(&replan) else {
             let remaining = steps.iter().flat_map(Step::describe).collect();
             return Err(Stopped {
-                step,
-                cause,
                 applied,
+                failed,
                 remaining,
             });
         };
 
         // A request can also fail after the daemon has stored its change.
-        if next.iter().all(|other| other.describe() != lines) {
-            eprintln!("weft: note: {step} is no longer needed; the answer was: {cause:#}");
+        let needed: BTreeSet<String> = next.iter().map(Step::summary).collect();
+        for Failure { step, cause } in failed {
+            if !needed.contains(&step) {
+                eprintln!("weft: note: {step} is no longer needed; the answer was: {cause}");
+            }
+            failed_before.insert(step);
         }
-        steps = next.into();
+        steps = next;
     }
     Ok(applied)
+}
+
+fn cause_of_failure(answer: &Result<Vec<Refusal>>, index: usize) -> Option<String> {
+    match answer {
+        Ok(refusals) => Some(
+            refusals
+                .iter()
+                .find(|one| one.index == index)?
+                .error
+                .clone(),
+        ),
+        Err(error) => Some(format!("{error:#}")),
+    }
 }
 
 fn progress_text(stopped: &Stopped) -> String {
@@ -213,7 +245,9 @@ fn progress_text(stopped: &Stopped) -> String {
     for change in &stopped.applied {
         text += &format!("applied: {change}\n");
     }
-    text += &format!("failed: {}\n", stopped.step);
+    for failure in &stopped.failed {
+        text += &format!("failed: {}\n", failure.step);
+    }
     for change in &stopped.remaining {
         text += &format!("not applied: {change}\n");
     }

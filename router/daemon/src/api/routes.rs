@@ -217,6 +217,11 @@ fn of_services(table: Table) -> Table {
             MAX_CHANGES_BODY,
             |daemon, _, changes| async move { Ok(daemon.services().rehearse(changes).await) },
         )
+        .named(
+            &routes::MAKE_CHANGES,
+            MAX_CHANGES_BODY,
+            |daemon, _, changes| async move { daemon.services().make(changes).await },
+        )
 }
 
 fn of_networks(table: Table) -> Table {

@@ -3,18 +3,16 @@
 
 use std::net::IpAddr;
 
-use weft_core::node::{Command, Rehearsal, Reply};
+use weft_core::node::{Command, Reply};
 use weft_model::Label;
-use weft_model::binding::{bind_rules, bind_service};
+use weft_model::binding::bind_service;
 use weft_model::in_use::InUse;
 use weft_model::objects::{
     BoundName, MulticastSpec, NameRow, NameSpec, NetworkRow, NetworkSpec, Service, ServiceSpec,
 };
 
 use super::Services;
-use super::objects::{Change, Refusal};
 use crate::error::{ApiError, unexpected};
-use crate::policy::bindings::stored_view;
 use crate::rows;
 
 impl Services {
@@ -32,7 +30,7 @@ impl Services {
 
     /// Binds the name of a new or changed service, checks its ports on this host, and requests the
     /// labels that it selects.
-    async fn prepare_service(&self, spec: ServiceSpec) -> Result<ServiceSpec, ApiError> {
+    pub(super) async fn prepare_service(&self, spec: ServiceSpec) -> Result<ServiceSpec, ApiError> {
         let spec = bind_service(&*self.core.current_view()?, spec).map_err(ApiError::invalid)?;
         self.publisher.admit_service(&spec).await?;
 
@@ -41,51 +39,6 @@ impl Services {
             .request_labels(&self.core, selectors)
             .await?;
         Ok(spec)
-    }
-
-    /// Checks changes in their order, and makes none. Returns the first that would be refused.
-    pub async fn rehearse(&self, changes: Vec<Change>) -> Option<Refusal> {
-        let mut rehearsal = Rehearsal::default();
-        for (index, change) in changes.into_iter().enumerate() {
-            match self.rehearse_one(rehearsal, change).await {
-                Ok(next) => rehearsal = next,
-                Err(ApiError(cause)) => {
-                    let error = cause.text;
-                    return Some(Refusal { index, error });
-                }
-            }
-        }
-        None
-    }
-
-    async fn rehearse_one(&self, before: Rehearsal, change: Change) -> Result<Rehearsal, ApiError> {
-        let command = Box::new(match change {
-            Change::CreateNetwork(spec) => Command::CreateNetwork(spec, self.in_use(&[]).await?),
-            Change::RemoveNetwork(name) => Command::RemoveNetwork(name),
-            Change::SetMulticast(spec) => Command::SetMulticast(spec.network, spec.multicast),
-            Change::CreateService(spec) => {
-                Command::CreateService(self.prepare_service(spec).await?)
-            }
-            Change::UpdateService(spec) => {
-                Command::UpdateService(self.prepare_service(spec).await?)
-            }
-            Change::RemoveService(name) => Command::RemoveService(name),
-            Change::AddName(spec) => Command::AddName(spec),
-            Change::RemoveName(spec) => Command::RemoveName(spec.name, Some(spec.ip)),
-            Change::Policy(changes) => {
-                let view = stored_view(&self.core).await?;
-                Command::ChangePolicy(bind_rules(&view, &changes).map_err(ApiError::invalid)?)
-            }
-        });
-
-        match self
-            .core
-            .command(Command::Rehearse(before, command))
-            .await?
-        {
-            Reply::Rehearsed(after) => Ok(after),
-            other => Err(unexpected(&other)),
-        }
     }
 
     pub async fn remove_service(&self, name: Label) -> Result<(), ApiError> {
@@ -111,7 +64,7 @@ impl Services {
     }
 
     /// Returns the addresses that a new network must not cover.
-    async fn in_use(&self, leaving: &[ipnet::IpNet]) -> Result<Vec<InUse>, ApiError> {
+    pub(super) async fn in_use(&self, leaving: &[ipnet::IpNet]) -> Result<Vec<InUse>, ApiError> {
         let host = self.host.clone();
         let in_use = tokio::task::spawn_blocking(move || host.in_use()).await;
         let in_use = in_use.map_err(anyhow::Error::from)?;

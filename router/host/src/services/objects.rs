@@ -27,7 +27,7 @@ pub struct NetworkUse {
     pub is_of_project: bool,
 }
 
-/// A change to check in advance.
+/// A change to check in advance, or to make.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Change {
@@ -47,6 +47,15 @@ pub struct Refusal {
     /// Position of the refused change, from 0.
     pub index: usize,
     pub error: String,
+}
+
+impl Change {
+    pub(super) fn is_of_service(&self) -> bool {
+        matches!(
+            self,
+            Self::CreateService(_) | Self::UpdateService(_) | Self::RemoveService(_)
+        )
+    }
 }
 
 impl Objects {

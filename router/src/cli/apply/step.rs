@@ -1,6 +1,5 @@
-//! One request to the daemon, with enough data to describe it.
+//! One change, with enough data to describe it.
 
-use weft_client::{Client, routes};
 use weft_host::services::objects::Change;
 use weft_model::NetworkName;
 use weft_model::objects::{
@@ -9,7 +8,6 @@ use weft_model::objects::{
 
 use super::export::service_fields;
 use super::file::{ClusterFile, Listed};
-use crate::cli::policy;
 
 #[derive(Clone, Debug)]
 pub(super) enum Step {
@@ -28,30 +26,6 @@ pub(super) enum Step {
 }
 
 impl Step {
-    pub(super) fn execute(&self, client: &Client) -> anyhow::Result<()> {
-        match self {
-            Self::CreateNetwork(spec) => {
-                _ = client.post(&routes::CREATE_NETWORK.untyped(), spec)?
-            }
-            Self::RemoveNetwork(name) => client.delete(&routes::remove_network(name))?,
-            Self::SetMulticast(spec) => _ = client.post(&routes::SET_MULTICAST.untyped(), spec)?,
-            Self::CreateService(spec) => {
-                client.post(&routes::CREATE_SERVICE, spec)?;
-            }
-            Self::UpdateService { new, .. } => {
-                let route = routes::update_service(&new.name);
-                client.put(&route, &explicit(new))?;
-            }
-            Self::RemoveService(spec) => client.delete(&routes::remove_service(&spec.name))?,
-            Self::AddName(spec) => _ = client.post(&routes::ADD_NAME.untyped(), spec)?,
-            Self::RemoveName(NameSpec { name, ip }) => {
-                client.delete(&routes::remove_address(name, *ip))?
-            }
-            Self::Policy(changes) => policy::warn_of(policy::submit(changes, false, client)?),
-        }
-        Ok(())
-    }
-
     pub(super) fn change(&self) -> Change {
         match self.clone() {
             Self::CreateNetwork(spec) => Change::CreateNetwork(spec),
@@ -84,6 +58,10 @@ impl Step {
             Self::Policy(_) => return "[policy]".to_owned(),
         };
         line.map_or("--prune".to_owned(), |line| format!("line {line}"))
+    }
+
+    pub(super) fn summary(&self) -> String {
+        self.describe().join(", ")
     }
 
     /// Returns a line for each difference.

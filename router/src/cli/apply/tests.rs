@@ -114,9 +114,9 @@ fn failed_step_ends_the_run_only_if_a_new_plan_needs_it() {
     let text = "[networks.a]\n[services.db]\nport = 1\n[names]\nnas = '192.0.2.1'";
     let file = ClusterFile::parse(text).unwrap();
     let steps = Plan::new(&file, &objects, &policy, true).unwrap().steps;
-    let send = |step: &Step| match step {
-        Step::CreateService(_) => Err(anyhow::anyhow!("refused")),
-        Step::CreateNetwork(_) | Step::AddName(_) => Ok(()),
+    let send = |batch: &[Step]| match batch {
+        [Step::CreateService(_)] => Err(anyhow::anyhow!("refused")),
+        [Step::CreateNetwork(_) | Step::AddName(_)] => Ok(Vec::new()),
         other => panic!("{other:?}"),
     };
 
@@ -128,6 +128,62 @@ fn failed_step_ends_the_run_only_if_a_new_plan_needs_it() {
         progress_text(&stopped),
         "applied: network create a\nfailed: service create db: port [\"1\"]\n\
          not applied: dns add nas 192.0.2.1\n"
+    );
+}
+
+#[test]
+fn refusal_within_a_batch_names_the_state_of_each_step() {
+    let (objects, policy) = cluster().unwrap();
+    let text = "[services]\na.port = 1\nb.port = 1\nc.port = 1\n[names]\nnas = '192.0.2.1'";
+    let file = ClusterFile::parse(text).unwrap();
+    let steps = Plan::new(&file, &objects, &policy, true).unwrap().steps;
+    let send = |batch: &[Step]| {
+        assert_eq!(batch.len(), 3);
+        let error = "no room".to_owned();
+        Ok(vec![Refusal { index: 1, error }])
+    };
+
+    let stopped = execute(steps, send, || bail!("no answer")).unwrap_err();
+    assert_eq!(
+        stopped.to_string(),
+        "service create b: port [\"1\"]: no room"
+    );
+    assert_eq!(
+        progress_text(&stopped).replace(": port [\"1\"]", ""),
+        "applied: service create a\napplied: service create c\nfailed: service create b\n\
+         not applied: dns add nas 192.0.2.1\n"
+    );
+}
+
+#[test]
+fn port_is_released_and_services_are_created_before_the_next_batch() {
+    let (mut objects, policy) = cluster().unwrap();
+    let services = |text| ClusterFile::parse(text).unwrap().services.unwrap();
+    let old = services("[services]\na.publish = '1:1'\nx.port = 1\ny.port = 1");
+    objects
+        .services
+        .extend(old.into_iter().map(|(_, spec)| spec));
+    let text = "[services]\nb.publish = '2:1'\nc.publish = '1:1'\nd.port = 1";
+    let file = ClusterFile::parse(text).unwrap();
+    let steps = Plan::new(&file, &objects, &policy, true).unwrap().steps;
+
+    let batches = std::cell::RefCell::new(Vec::new());
+    let send = |batch: &[Step]| {
+        let lines = batch.iter().map(Step::summary);
+        let names = lines.map(|line| line.split(':').next().unwrap().replace("service ", ""));
+        batches
+            .borrow_mut()
+            .push(names.collect::<Vec<_>>().join(", "));
+        Ok(Vec::new())
+    };
+    execute(steps, send, || unreachable!()).unwrap();
+    assert_eq!(
+        batches.into_inner(),
+        [
+            "update a, create b",
+            "create c, create d",
+            "rm a, rm x, rm y"
+        ]
     );
 }
 

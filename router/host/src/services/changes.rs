@@ -1,0 +1,83 @@
+//! Checks and makes the changes of `weft apply`.
+
+use futures_util::{StreamExt, stream};
+use weft_core::node::{Command, Rehearsal, Reply};
+use weft_model::binding::bind_rules;
+
+use super::Services;
+use super::objects::{Change, Refusal};
+use crate::error::{ApiError, unexpected};
+use crate::policy::bindings::stored_view;
+
+/// Changes that wait for the disk or for other members at a time. A member checks at most twice as
+/// many ports at once.
+const MAX_CONCURRENT: usize = 32;
+
+impl Services {
+    /// Checks changes in their order, and makes none. Returns the first that would be refused.
+    pub async fn rehearse(&self, changes: Vec<Change>) -> Option<Refusal> {
+        let mut rehearsal = Rehearsal::default();
+        for (index, change) in changes.into_iter().enumerate() {
+            match self.rehearse_one(rehearsal, change).await {
+                Ok(next) => rehearsal = next,
+                Err(error) => return Some(refusal(index, error)),
+            }
+        }
+        None
+    }
+
+    async fn rehearse_one(&self, before: Rehearsal, change: Change) -> Result<Rehearsal, ApiError> {
+        let command = Command::Rehearse(before, Box::new(self.command_for(change).await?));
+        match self.core.command(command).await? {
+            Reply::Rehearsed(after) => Ok(after),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Makes changes that don't depend on each other, and returns those that were refused. They
+    /// share the writes to the disk and the update of the rules.
+    pub async fn make(&self, changes: Vec<Change>) -> Result<Vec<Refusal>, ApiError> {
+        let needs_rules = changes.iter().any(Change::is_of_service);
+        let commands = stream::iter(changes).then(|change| self.command_for(change));
+        let commands: Vec<_> = commands.collect().await;
+
+        let run = |(index, command): (usize, Result<Command, ApiError>)| async move {
+            let result = async { Ok(self.core.command(command?).await?) }.await;
+            result.err().map(|error| refusal(index, error))
+        };
+        let results = stream::iter(commands).enumerate().map(run);
+        let results: Vec<_> = results.buffered(MAX_CONCURRENT).collect().await;
+
+        if needs_rules {
+            self.publisher.serve().await?;
+        }
+        Ok(results.into_iter().flatten().collect())
+    }
+
+    /// Does this host's part of a change's checks.
+    async fn command_for(&self, change: Change) -> Result<Command, ApiError> {
+        Ok(match change {
+            Change::CreateNetwork(spec) => Command::CreateNetwork(spec, self.in_use(&[]).await?),
+            Change::RemoveNetwork(name) => Command::RemoveNetwork(name),
+            Change::SetMulticast(spec) => Command::SetMulticast(spec.network, spec.multicast),
+            Change::CreateService(spec) => {
+                Command::CreateService(self.prepare_service(spec).await?)
+            }
+            Change::UpdateService(spec) => {
+                Command::UpdateService(self.prepare_service(spec).await?)
+            }
+            Change::RemoveService(name) => Command::RemoveService(name),
+            Change::AddName(spec) => Command::AddName(spec),
+            Change::RemoveName(spec) => Command::RemoveName(spec.name, Some(spec.ip)),
+            Change::Policy(changes) => {
+                let view = stored_view(&self.core).await?;
+                Command::ChangePolicy(bind_rules(&view, &changes).map_err(ApiError::invalid)?)
+            }
+        })
+    }
+}
+
+fn refusal(index: usize, ApiError(cause): ApiError) -> Refusal {
+    let error = cause.text;
+    Refusal { index, error }
+}
