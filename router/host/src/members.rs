@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
@@ -32,6 +33,33 @@ pub const MAX_ELEMENT: usize = MAX_DIAGNOSTICS - 3;
 pub struct Answers<T> {
     pub by: BTreeMap<NodeId, Vec<T>>,
     pub silent: BTreeMap<String, String>,
+}
+
+/// A list that members read in portions. Computing it for each portion would take quadratic time.
+pub struct Listing<T>(Arc<Mutex<Option<Arc<[T]>>>>);
+
+impl<T> Listing<T> {
+    /// Returns the list of the latest first portion. A first portion runs `compute`.
+    pub async fn read(&self, is_first: bool, compute: impl Future<Output = Vec<T>>) -> Arc<[T]> {
+        let stored = self.0.lock().clone();
+        if let Some(list) = stored.filter(|_| !is_first) {
+            return list;
+        }
+        let list = Arc::from(compute.await);
+        self.0.lock().insert(list).clone()
+    }
+}
+
+impl<T> Default for Listing<T> {
+    fn default() -> Self {
+        Self(Arc::default())
+    }
+}
+
+impl<T> Clone for Listing<T> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
 }
 
 /// Reason why a query to another member has no answer.
@@ -261,6 +289,16 @@ mod tests {
         );
         let longest = "x".repeat(MAX_ELEMENT - 2);
         assert_eq!(portion([&longest]).len(), MAX_DIAGNOSTICS - 1);
+    }
+
+    #[tokio::test]
+    async fn only_a_first_portion_computes_the_list_again() {
+        let listing = Listing::default();
+        let read = async |is_first, now| listing.read(is_first, async { vec![now] }).await[0];
+        assert_eq!(read(false, 1).await, 1, "as after a restart");
+        assert_eq!(read(false, 2).await, 1);
+        assert_eq!(read(true, 3).await, 3);
+        assert_eq!(read(false, 4).await, 3);
     }
 
     #[test]

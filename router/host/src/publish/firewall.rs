@@ -16,7 +16,7 @@ use weft_model::view::View;
 
 use super::Publisher;
 use crate::error::ApiError;
-use crate::members::{Answers, portion};
+use crate::members::{Answers, Listing, portion};
 
 impl Publisher {
     /// Returns this host's restrictions of the ports in `query`, or else of those that it serves.
@@ -60,7 +60,13 @@ impl Publisher {
         query: Option<FirewallQuery>,
         after: Option<Place>,
     ) -> Vec<u8> {
-        let all = self.own_restrictions(query).await;
+        let listing = match query {
+            None => self.server.lock().await.restrictions.clone(),
+            Some(_) => Listing::default(),
+        };
+        let all = listing
+            .read(after.is_none(), self.own_restrictions(query))
+            .await;
         portion(all.iter().filter(|one| Some(one.place) > after))
     }
 

@@ -51,7 +51,9 @@ impl Publisher {
 
     /// Answers [`Question::Ports`].
     pub async fn rows_for_member(&self, after: Option<&HostRow>) -> Result<Vec<u8>, ApiError> {
-        let rows = self.own_rows(&*self.core.current_view()?).await;
+        let view = self.core.current_view()?;
+        let listing = self.server.lock().await.rows.clone();
+        let rows = listing.read(after.is_none(), self.own_rows(&view)).await;
         Ok(portion(rows.iter().filter(|row| Some(*row) > after)))
     }
 

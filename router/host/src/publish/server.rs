@@ -11,6 +11,8 @@ use tokio::sync::{Mutex, MutexGuard, Notify};
 use weft_model::Proto;
 use weft_model::host::Publishing;
 use weft_model::objects::{Application, ClosedAt, ClosedPorts, Obstacle, Published, Span};
+use weft_model::ports::firewall::Restriction;
+use weft_model::ports::rows::HostRow;
 use weft_model::ports::{Claim, HostFacts, PortTable, Starts, assign, claims};
 use weft_model::view::View;
 
@@ -24,6 +26,7 @@ use super::runtime_ports::{RuntimePorts, runtime_names};
 use super::sockets::{bind, is_here, refused_by_kernel};
 use crate::config::UpConfig;
 use crate::config::allowed::Allowed;
+use crate::members::Listing;
 
 /// The host's options for published ports.
 #[derive(Clone, Debug, Default)]
@@ -47,6 +50,9 @@ pub struct PortServer {
     relays: Relays,
     port_taken: Arc<Notify>,
     pub(super) exceptions: ExceptionStore,
+    pub(super) rows: Listing<HostRow>,
+    /// Those of the served ports.
+    pub(super) restrictions: Listing<Restriction>,
 }
 
 impl PortServer {
@@ -71,6 +77,8 @@ impl PortServer {
             relays,
             port_taken: Arc::default(),
             exceptions,
+            rows: Listing::default(),
+            restrictions: Listing::default(),
         }
     }
 
