@@ -56,6 +56,16 @@ pub(super) fn nearest_directory() -> Option<PathBuf> {
         .map(Path::to_owned)
 }
 
+/// Returns whether a file has the key `x-weft`, in any style of YAML. That includes JSON.
+fn has_settings(text: &str) -> bool {
+    let lines = text.lines().filter(|line| !line.trim().starts_with('#'));
+    let mut entries = lines.flat_map(|line| line.split(['{', ',']));
+    entries.any(|entry| {
+        let (key, _) = entry.split_once(':').unwrap_or_default();
+        key.trim().trim_matches(['"', '\'', '\u{feff}']) == "x-weft"
+    })
+}
+
 /// Newer versions of Compose join the lists of several files, so a file for staging would add its
 /// hosts to those of production. Older ones replace the list.
 fn one_file_has_settings(directory: &Path, stated: &[PathBuf]) -> Result<()> {
@@ -71,13 +81,9 @@ fn one_file_has_settings(directory: &Path, stated: &[PathBuf]) -> Result<()> {
     };
     files.dedup();
 
-    let is_key = |line: &str| {
-        let key = line.split(':').next().unwrap_or_default();
-        key.trim_end().trim_matches(['"', '\'', '\u{feff}']) == "x-weft"
-    };
     // A pipe can be read only once.
     files.retain(|path| {
-        path.is_file() && std::fs::read_to_string(path).is_ok_and(|text| text.lines().any(is_key))
+        path.is_file() && std::fs::read_to_string(path).is_ok_and(|text| has_settings(&text))
     });
     if let [first, second, ..] = &files[..] {
         bail!(
@@ -299,5 +305,26 @@ impl Reader {
         entries
             .filter_map(|entry| relative(entry["path"].as_str().or(entry.as_str())?))
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_are_found_in_every_style() {
+        for text in [
+            "name: a\nx-weft:\n  hosts: [h1]",
+            "\u{feff}'x-weft' : {}\r\n",
+            "  name: a\n  x-weft: {}",
+            "{name: a, x-weft: {hosts: [h1]}}",
+            "{\n\t\"x-weft\": {}\n}",
+        ] {
+            assert!(has_settings(text), "{text}");
+        }
+        for text in ["# for staging, x-weft: {}", "name: x-weft", "x-weft-old: 1"] {
+            assert!(!has_settings(text), "{text}");
+        }
     }
 }
