@@ -96,6 +96,37 @@ pub fn of_variables(version: &Version, history: &History) -> Option<Refusal> {
     )))
 }
 
+/// Finds a deployment with another environment's files, as when those of staging lack a project
+/// name. A release changes the content of the same files instead.
+pub fn of_selected_files(version: &Version, history: &History) -> Option<Refusal> {
+    let last = history.versions.last()?;
+    if version.selected == last.selected {
+        return None;
+    }
+
+    let services = version.file["services"].as_object().into_iter().flatten();
+    let changed = services.filter(|(name, service)| **service != last.file["services"][name]);
+    let changed: Vec<&str> = changed.map(|(name, _)| name.as_str()).collect();
+    let files = |version: &Version| {
+        let names = version
+            .selected
+            .iter()
+            .map(|path| path.display().to_string());
+        let names = names.reduce(|all, name| format!("{all}, {name}"));
+        names.unwrap_or_else(|| "the default files".to_owned())
+    };
+    (!changed.is_empty()).then(|| {
+        Risk::OtherFile.because(format!(
+            "{} was deployed with {}, but this command uses {}, and would change {}. For a second \
+             environment, choose another project name by -p or COMPOSE_PROJECT_NAME",
+            version.file["name"].as_str().unwrap_or_default(),
+            files(last),
+            files(version),
+            changed.join(", ")
+        ))
+    })
+}
+
 /// The facts about one host.
 pub struct Site<'a> {
     /// As the user has named it.
@@ -250,6 +281,29 @@ mod tests {
         Version {
             file: json!({"services": {"db": db}}),
             ..Version::default()
+        }
+    }
+
+    #[test]
+    fn other_files_are_refused_only_if_they_change_a_service() {
+        let made = |files: &[&str], password| Version {
+            selected: files.iter().map(PathBuf::from).collect(),
+            ..version(&json!({"environment": {"PASSWORD": password}}))
+        };
+        let history = History {
+            versions: vec![made(&["production.env"], "a")],
+            ..History::default()
+        };
+        for (files, password, is_refused) in [
+            (&["production.env"][..], "b", false),
+            (&["renamed.env"], "a", false),
+            (&["staging.env"], "b", true),
+            (&["production.env", "staging.yaml"], "b", true),
+            (&[], "b", true),
+        ] {
+            let next = made(files, password);
+            assert_eq!(of_selected_files(&next, &history).is_some(), is_refused);
+            assert_eq!(of_selected_files(&next, &History::default()), None);
         }
     }
 

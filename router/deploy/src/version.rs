@@ -26,6 +26,9 @@ pub struct Version {
     pub pins: BTreeMap<String, Pin>,
     /// Variables that the file uses, and that had no value.
     pub unset: BTreeSet<String>,
+    /// The Compose files and variable files that the command has selected, apart from those that
+    /// Compose reads by default. Relative to the project's directory, if they are in it.
+    pub selected: BTreeSet<PathBuf>,
     /// As [`Paths::needed`](crate::paths::Paths::needed).
     pub needed: BTreeMap<PathBuf, BTreeSet<String>>,
 }

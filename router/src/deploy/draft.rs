@@ -110,6 +110,7 @@ impl<'a> Draft<'a> {
             copies: names.into_values().collect(),
             pins,
             unset: project.unset.clone(),
+            selected: project.selected.clone(),
             needed: draft.paths.needed.clone(),
         };
 

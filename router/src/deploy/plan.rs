@@ -10,7 +10,7 @@ use weft_compose::preview::{Earlier, Preview};
 use weft_compose::storage::has_files;
 use weft_deploy::history::History;
 use weft_deploy::paths::{bound, dotted};
-use weft_deploy::refusals::{Site, absent_hosts, of_variables};
+use weft_deploy::refusals::{Site, absent_hosts, of_selected_files, of_variables};
 use weft_deploy::settings::{Settings, Targets};
 use weft_model::NodeName;
 
@@ -295,11 +295,10 @@ impl Plan {
         // The hosts that have the project get the new file before any other one joins.
         let has_present_host = fleet.containers().next().is_some();
         let mut refusals = Vec::new();
-        refusals.extend(
-            draft
-                .project
-                .and_then(|_| of_variables(&draft.version, history)),
-        );
+        if draft.project.is_some() {
+            refusals.extend(of_variables(&draft.version, history));
+            refusals.extend(of_selected_files(&draft.version, history));
+        }
         for (host, link) in self.hosts.iter().zip(&fleet.links) {
             let site = Site {
                 name: &link.name,

@@ -10,7 +10,7 @@ use weft_deploy::paths::unstated_binds;
 use weft_deploy::settings::Settings;
 use weft_deploy::version::add_missing;
 
-use super::reader::{DEFAULT_FILES, Location, OVERRIDE_FILES, Reader, TOO_OLD};
+use super::reader::{DEFAULT_FILES, DOT_ENV, Location, OVERRIDE_FILES, Reader, TOO_OLD};
 
 pub(super) struct Project {
     /// The enabled and the named services, as Compose has printed them.
@@ -21,6 +21,8 @@ pub(super) struct Project {
     pub(super) unset: BTreeSet<String>,
     /// Relative to the directory.
     pub(super) compose_files: BTreeSet<PathBuf>,
+    /// As [`Version::selected`](weft_deploy::version::Version::selected).
+    pub(super) selected: BTreeSet<PathBuf>,
     /// The files of `env_file`, relative to the directory.
     pub(super) service_env_files: BTreeSet<PathBuf>,
     pub(super) reader: Reader,
@@ -54,6 +56,24 @@ fn state_create_host_path(file: &mut Value, reader: &Reader) -> Result<()> {
     Ok(())
 }
 
+fn selected_files(reader: &Reader) -> BTreeSet<PathBuf> {
+    let all = reader
+        .location
+        .files
+        .iter()
+        .chain(&reader.location.env_files);
+    let relative = all.map(|path| path.strip_prefix(&reader.directory).unwrap_or(path));
+    let is_default = |path: &Path| {
+        let mut defaults = DEFAULT_FILES
+            .iter()
+            .chain(&OVERRIDE_FILES)
+            .chain([&DOT_ENV]);
+        defaults.any(|name| path == Path::new(name))
+    };
+    let selected = relative.filter(|path| !is_default(path));
+    selected.map(Path::to_owned).collect()
+}
+
 impl Project {
     /// A service in `named` enables its profile.
     pub(super) fn read(location: &Location, profiles: &[String], named: &[String]) -> Result<Self> {
@@ -80,6 +100,7 @@ impl Project {
             settings: Settings::of(&file)?,
             unset: unset_variables(&warnings),
             compose_files: given.chain(defaults).map(Path::to_owned).collect(),
+            selected: selected_files(&reader),
             service_env_files: reader.service_env_files(),
             file,
             model,

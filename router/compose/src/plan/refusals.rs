@@ -34,7 +34,7 @@ pub enum Risk {
     Failover,
     /// The service starts empty, although another host has its data
     FreshStart,
-    /// This host joins the project with another file or other variables
+    /// A new host, or `weft deploy`, gives the project another file or other variables
     OtherFile,
     /// A directory with other variables takes over the project on this host
     OtherDirectory,

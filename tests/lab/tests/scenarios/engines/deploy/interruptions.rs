@@ -82,7 +82,8 @@ fn interrupted_deployment_is_completed_and_two_take_turns() {
 
     site.write("a.yaml", &file("h1, h2", 5));
     site.write("b.yaml", &file("h2, h1", 6));
-    let both = site.sh("weft deploy -f a.yaml & weft deploy -f b.yaml; wait $!");
+    let both =
+        site.sh("d() { weft deploy --accept other-file -f $1; }; d a.yaml & d b.yaml; wait $!");
     assert!(
         both.stderr.contains("waiting for another deployment"),
         "{both}"
