@@ -88,10 +88,18 @@ pub fn yaml(file: &Value) -> String {
 
 /// Whether a host's file is an unchanged result of [`Version::text`].
 pub fn is_own_text(text: &str) -> bool {
-    let parts = text
-        .strip_prefix(HEADER)
-        .and_then(|rest| rest.split_once('\n'));
-    parts.is_some_and(|(checksum, body)| checksum == hash(body))
+    split_text(text).is_some_and(|(checksum, body)| checksum == hash(body))
+}
+
+/// Returns the project of a result of [`Version::text`].
+pub fn project_of_text(text: &str) -> Option<String> {
+    let file: Value = serde_json::from_str(split_text(text)?.1).ok()?;
+    file["name"].as_str().map(str::to_owned)
+}
+
+/// Returns the checksum and the body.
+fn split_text(text: &str) -> Option<(&str, &str)> {
+    text.strip_prefix(HEADER)?.split_once('\n')
 }
 
 impl Version {
@@ -197,5 +205,6 @@ mod tests {
         assert!(is_own_text(&text) && text.contains(r"a\u0085b"));
         assert!(!is_own_text(&text.replace("web", "api")));
         assert!(!is_own_text("services: {}"));
+        assert_eq!(project_of_text(&text).as_deref(), Some("shop"));
     }
 }

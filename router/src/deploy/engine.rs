@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
+use weft_compose::watch::DIRECTORY_LABEL;
 use weft_deploy::host::Container;
 use weft_deploy::images::Image;
 use weft_model::objects::{ONE_OFF_LABEL, PROJECT_LABEL};
@@ -76,6 +78,15 @@ pub(super) fn containers_of(project: &str) -> Result<Vec<Container>> {
     ];
     let all = inspect_all("container", &["--all", &filters[0], &filters[1]])?;
     Ok(all.iter().map(Container::of).collect())
+}
+
+/// Returns the Compose projects that have containers and run from this directory.
+pub(super) fn projects_in(directory: &Path) -> Result<BTreeSet<String>> {
+    let directory: PathBuf = directory.components().collect();
+    let filter = format!("--filter=label={DIRECTORY_LABEL}={}", directory.display());
+    let format = format!("--format={{{{.Label {PROJECT_LABEL:?}}}}}");
+    let listed = run(&["container", "ls", "--all", &filter, &format])?;
+    Ok(listed.lines().map(str::to_owned).collect())
 }
 
 pub(super) fn all_containers() -> Result<Vec<Container>> {

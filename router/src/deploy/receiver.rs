@@ -110,7 +110,9 @@ impl Receiver<'_> {
         match request {
             Request::Identify => return Ok(json!(self.identity()?)),
             Request::Inventory => return Ok(json!(self.store()?.inventory()?)),
-            Request::Survey(survey) => return Ok(json!(directory::survey(&survey)?)),
+            Request::Survey(survey) => {
+                return Ok(json!(directory::survey(&survey, &self.store()?.project)?));
+            }
             Request::Preview {
                 directory,
                 file,

@@ -7,10 +7,11 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use tempfile::NamedTempFile;
-use weft_deploy::version::is_own_text;
+use weft_deploy::version::{is_own_text, project_of_text};
 
+use crate::deploy::engine;
 use crate::deploy::reader::{DEFAULT_FILES, DOT_ENV, OVERRIDE_FILES};
 use crate::deploy::request::{Findings, Survey};
 use crate::deploy::tree::{self, Tree};
@@ -27,7 +28,25 @@ fn exists(path: &Path) -> bool {
     path.symlink_metadata().is_ok()
 }
 
-pub(super) fn survey(survey: &Survey) -> Result<Findings> {
+/// Fails if another project uses the directory. Both would mount the same data.
+fn check_owner(directory: &Path, project: &str) -> Result<()> {
+    let text = fs::read_to_string(directory.join(OWN_FILE));
+    let deployed = project_of_text(&text.unwrap_or_default());
+    let mut users = engine::projects_in(directory)?.into_iter().chain(deployed);
+    match users.find(|name| name != project) {
+        None => Ok(()),
+        Some(other) => bail!(
+            "{} belongs to the project {other}, whose files and data {project} would use; nothing \
+             was changed. Choose another directory: x-weft: {{ directory: PATH }}. If {other} has \
+             ended, remove its containers and its Compose file there",
+            directory.display()
+        ),
+    }
+}
+
+pub(super) fn survey(survey: &Survey, project: &str) -> Result<Findings> {
+    check_owner(&survey.directory, project)?;
+
     let mut hashes = BTreeMap::new();
     for (path, holes) in &survey.hashed {
         let whole = survey.directory.join(path);

@@ -1,5 +1,6 @@
 //! `weft deploy`, from a laptop with Docker on which the user is not root.
 
+mod environments;
 mod existing;
 mod images;
 mod interruptions;
