@@ -26,7 +26,7 @@ const WARM_UP: &str = "2";
 
 const ABOUT: &str = "\
 A program between two hosts delays each frame by 20 ms, and drops frames at random in each direction. The link carries 300 Mbit/s,
-unless a row says otherwise. After each change of the link, weft gets 8 s of pings to learn the loss.
+unless a row says otherwise. Before each measurement, weft restarts. It then learns the loss from 8 s of pings, or from 20 s at 0.1 %.
 The first two seconds of a stream do not count. `weft-no-repair` has `repair = false`.";
 
 const fn candidate(name: &'static str, rank: Rank, make: fn() -> Pair) -> Candidate {
@@ -120,18 +120,10 @@ pub(crate) const REPAIR: Contest = Contest {
     versions: &[&["wireguard-go", "--version"], &["nebula", "-version"]],
 };
 
-/// The hosts stay that far apart, because weft takes a sudden delay for a queue at first.
 fn far_apart(mut pair: Pair) -> Pair {
     let link = Mutex::new(pair.hosts[0].behind(FAST));
     pair.parts.insert(0, Box::new(link));
-    if may_repair(&pair) {
-        pair.near.run(&["ping", "-qi0.2", "-w26", &pair.address]);
-    }
     pair
-}
-
-fn may_repair(pair: &Pair) -> bool {
-    pair.lab.dir().to_string_lossy().ends_with("-weft")
 }
 
 fn over(link: Link, pair: &Pair, measure: impl FnOnce() -> Vec<Value>) -> Vec<Value> {
@@ -141,9 +133,25 @@ fn over(link: Link, pair: &Pair, measure: impl FnOnce() -> Vec<Value>) -> Vec<Va
         .lock()
         .expect("one measurement at a time")
         .change(link);
-    let limit = if may_repair(pair) { "-w8" } else { "-w1" };
+
+    // Otherwise weft would remember the previous link's loss and congestion.
+    for host in pair.hosts.iter().filter(|host| host.socket().exists()) {
+        host.weft(&["restart"]).ok();
+    }
     pair.near
-        .run(&["ping", "-qi0.002", "-l50", limit, &pair.address]);
+        .run(&["ping", "-qc3", "-i0.2", "-w30", &pair.address])
+        .ok();
+
+    let may_repair = pair.lab.dir().to_string_lossy().ends_with("-weft");
+    if may_repair && link.loss_per_mille > 0 {
+        let limit = if link.loss_per_mille < 10 {
+            "-w20"
+        } else {
+            "-w8"
+        };
+        pair.near
+            .run(&["ping", "-qi0.002", "-l50", limit, &pair.address]);
+    }
     measure()
 }
 
