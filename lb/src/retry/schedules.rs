@@ -205,7 +205,7 @@ fn client(request: u64) -> IpAddr {
 struct Tally {
     /// Requests that no replica has accepted.
     failed: usize,
-    /// Those that have failed after waiting for a silent replica, while each replica had a fault at
+    /// Requests that have failed after waiting for a silent replica, while each replica had a fault at
     /// some time. They may have missed the moment at which one alone would have served them.
     delayed: usize,
     hanging: Vec<u64>,
