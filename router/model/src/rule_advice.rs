@@ -1,21 +1,22 @@
 //! Tells users why a rule has no effect, and which rule would allow a connection.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::NodeName;
 use crate::admissions::within_project;
 use crate::binding::{applications, is_defined};
 use crate::claims;
 use crate::objects::{
-    Binding, BoundName, Domain, Endpoint, Guest, MAX_LABEL_PART, OpenPort, POD_NAMESPACE_LABEL,
-    Role, Rule, Selector, Servers, Service, Span, default_network,
+    Binding, BoundName, Domain, Endpoint, Guest, MAX_LABEL_PART, NetworkView, OpenPort,
+    POD_NAMESPACE_LABEL, Role, Rule, Selector, Servers, Service, Span, default_network,
 };
 use crate::outside::named_addresses;
 use crate::reach::{Traffic, behind_host, is_never_routed};
 use crate::shared_names::SharedName;
 use crate::view::{View, node_name};
+use crate::{NetworkName, NodeName};
 
 /// A condition of a rule that can never match.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -197,6 +198,20 @@ pub fn notes(view: &View, rule: &Rule) -> Vec<String> {
         ));
     }
     notes
+}
+
+/// Returns the networks in which these containers accept clients without a rule. Before any network
+/// enforces the policy, nobody expects protection.
+pub fn unenforced_networks(view: &View, servers: &[&Endpoint]) -> BTreeSet<NetworkName> {
+    if !view.networks.iter().any(NetworkView::enforces) {
+        return BTreeSet::new();
+    }
+    let containers = servers
+        .iter()
+        .filter(|one| matches!(one.role(), Role::Container));
+    let networks = containers.filter_map(|one| view.network(one.network.as_str()));
+    let open = networks.filter(|network| !network.enforces());
+    open.map(|network| network.name.clone()).collect()
 }
 
 fn note_if_pod_name(view: &View, selector: &Selector) -> Option<String> {

@@ -3,7 +3,7 @@
 pub(super) mod file;
 mod output;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use anyhow::{Context, bail};
@@ -128,6 +128,7 @@ pub(super) fn run(command: PolicyCommand, client: &Client) -> anyhow::Result<()>
         PolicyCommand::Allow(RuleArgs { from, to, json }) => {
             let rows = each_rule(client, &from, to, PolicyChange::Allow)?;
             show_each(json.json, &rows, allowed);
+            note_unenforced(&rows);
         }
         PolicyCommand::Rm { from, to } => {
             each_rule(client, &from, to, PolicyChange::Remove)?;
@@ -161,7 +162,25 @@ fn set_mode(args: NetworkArgs, mode: PolicyMode, client: &Client) -> anyhow::Res
     let network = args.network;
     let applied: ModeSpec = client.post(&routes::SET_POLICY_MODE, &ModeSpec { network, mode })?;
     show::data(args.json.json, &applied, mode_text);
+    if mode == PolicyMode::Enforce {
+        note_unenforced(&client.get(&routes::POLICY)?.rules);
+    }
     Ok(())
+}
+
+/// Names each network in which the rules protect nothing, with one of these rules.
+fn note_unenforced(rows: &[RuleRow]) {
+    let pairs = rows
+        .iter()
+        .flat_map(|row| row.unenforced.iter().map(move |name| (name, row)));
+    for (network, row) in pairs.collect::<BTreeMap<_, _>>() {
+        eprintln!(
+            "weft: note: {} is in the network {network}, which refuses no client without a rule; \
+             to protect it: {}",
+            row.rule.to.at,
+            command!("weft policy enforce {}", network)
+        );
+    }
 }
 
 /// Adds or removes the rules for all ports, or none.
@@ -295,6 +314,7 @@ pub(super) fn submit(
 }
 
 pub(super) fn warn_of(rows: Vec<RuleRow>) {
+    note_unenforced(&rows);
     for RuleRow {
         rule,
         warning,

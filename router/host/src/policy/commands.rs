@@ -16,7 +16,7 @@ use weft_model::objects::{
     ALLOW_FROM_LABEL, DeclarationRow, Domain, Endpoint, Explanation, ModeSpec, PolicyChange,
     PolicyChanges, PolicyMode, PolicyView, Rule, RuleRow, Selector, Suggestions, UnmatchedRow,
 };
-use weft_model::rule_advice::{is_in_cluster, notes, objection};
+use weft_model::rule_advice::{is_in_cluster, notes, objection, unenforced_networks};
 use weft_model::suggestions::{bound_forms, disambiguated, qualify, superseded_by};
 use weft_model::text::clean;
 use weft_model::view::{View, node_name};
@@ -291,9 +291,11 @@ pub async fn resolve(view: &View, name: &Domain) -> Vec<IpAddr> {
 }
 
 fn row(view: &View, rule: &Rule) -> RuleRow {
+    let servers = view.containers_of(&rule.to.at);
     RuleRow {
         clients: view.containers_of(&rule.from).len(),
-        servers: view.containers_of(&rule.to.at).len(),
+        servers: servers.len(),
+        unenforced: unenforced_networks(view, &servers),
         warning: objection(view, rule).map(|objection| objection.to_string()),
         notes: Vec::new(),
         rule: rule.shown(),

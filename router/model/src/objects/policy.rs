@@ -84,6 +84,9 @@ pub struct RuleRow {
     pub clients: usize,
     /// Number of containers that the clients may connect to.
     pub servers: usize,
+    /// Networks of these containers that don't enforce the policy, while another network does.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unenforced: BTreeSet<NetworkName>,
     /// Why the rule can never match, and what would.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,

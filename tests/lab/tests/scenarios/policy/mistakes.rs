@@ -68,3 +68,25 @@ fn a_refused_client_of_another_network_is_only_a_comment() {
     );
     assert!(output.contains("refused, because"), "{output}");
 }
+
+#[test]
+fn enforcing_another_network_names_the_one_of_the_server() {
+    let lab = Lab::new("policy-other-network");
+    let host = lab.host("h1", &lab.subnet("a"));
+    host.up(&[]);
+    let notes = |command: &str| {
+        let out = host.paste(command);
+        assert!(out.is_ok(), "{out}");
+        out.stderr
+    };
+    notes("weft network create shop");
+    let _containers = ["web", "db"].map(|name| host.serve_in("shop", name));
+
+    let advice = "weft policy enforce shop";
+    assert_eq!(notes("weft policy allow web db:80"), "");
+    for command in ["weft policy enforce default", "weft policy allow web db:81"] {
+        let text = notes(command);
+        assert!(text.ends_with(&format!("{advice}\n")), "{command}: {text}");
+    }
+    assert_eq!(notes(advice), "");
+}
