@@ -6,6 +6,7 @@ mod images;
 mod interruptions;
 mod layouts;
 mod load;
+mod recipes;
 mod releases;
 
 use serde_json::Value;
