@@ -186,7 +186,7 @@ impl Display for ProjectWarning {
                 };
                 write!(
                     f,
-                    "service {0} of project {1} runs {what} on {2} than on {latest}. On {2}, {remedy}, \
+                    "{1}/{0} runs {what} on {2} than on {latest}. On {2}, {remedy}, \
                      and then run: weft compose up -d. If you deploy the project from another machine, \
                      run on that machine instead: weft deploy",
                     shown(service),
