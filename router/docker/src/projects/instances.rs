@@ -14,7 +14,7 @@ use weft_model::objects::{Instance, Run, ServiceState};
 use crate::replicas::KILL_MARGIN;
 use crate::state::{Life, Lives};
 
-/// An engine that ends stops its containers about this many seconds before.
+/// An engine that ends stops its containers within this many seconds.
 const SHUTDOWN_SECS: u64 = 20;
 
 /// Exit statuses after the signals of `docker stop`.
@@ -208,12 +208,19 @@ fn ended(container: &Summary, life: Life, before: Option<&Instance>, is_server: 
     let ending = &container.ending;
     let status = container.exit_code;
     let known = before.filter(|old| !old.run.may_run() && Some(old.since) == ending.time);
+    // An engine that ends can close its stream of events before it stops its containers.
+    let engine_ended = before
+        .filter(|old| old.run == Run::Unknown)
+        .map(|old| old.since);
+    let times = engine_ended.zip(ending.time);
+    let is_with_engine = times.is_some_and(|(engine, own)| engine.abs_diff(own) < SHUTDOWN_SECS);
     match known.map(|old| old.run) {
         _ if life.is_stopped => Run::Stopped,
         // The engine would have started it again.
         None | Some(Run::Interrupted) if ending.always_restarts && !life.has_died => Run::Stopped,
         Some(run) if !life.has_died => run,
         _ if ending.lacked_memory && status != 0 => Run::OutOfMemory,
+        _ if is_with_engine => Run::Interrupted,
         _ if before.is_none() && !life.has_died && STOPPED.contains(&status) => Run::Stopped,
         // Without the event, it may have ended with its host.
         _ if !life.has_died && before.is_some_and(|old| old.run.may_run()) => Run::Exited(status),

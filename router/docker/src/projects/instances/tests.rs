@@ -98,6 +98,19 @@ fn end_of_the_engine_is_no_stop_on_purpose() {
 }
 
 #[test]
+fn end_with_the_engine_is_named_without_its_events() {
+    for events in [&[][..], &[Signal, Death(0)]] {
+        for (engine_ended, run) in [(5, Run::Interrupted), (60, Run::Exited(0))] {
+            let mut host = Host::running(true);
+            host.records = without_engine(host.records, engine_ended);
+            let ended = [db(ServiceState::Exited(0))];
+            assert_eq!(host.after(events, &ended), [run]);
+            assert_eq!(host.after(&[], &ended), [run]);
+        }
+    }
+}
+
+#[test]
 fn crash_loop_lasts_until_a_run_is_twice_as_long() {
     let mut host = Host::running(true);
     let mut container = [db(ServiceState::Running)];
