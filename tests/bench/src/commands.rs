@@ -20,10 +20,10 @@ use crate::report;
 const REFERENCE: &str = include_str!("../../../docs/reference.md");
 
 const ABOUT: &str = "\
-The small cluster has 2 hosts, 10 containers, 100 published services, 30 names and 30 rules. The large one has ten times as
-many of each, and its daemons share the processors. CPU time is that of the command and of its host's daemon, including the
-daemon's other work at that time. `apply` creates all these objects while the cluster has two hosts, and is timed once.
-Routes and the page's requests include the start of curl, and are listed only if they take more than 30 ms.";
+The small cluster has 10 containers, 100 published services, 30 names and 30 rules. The large one has ten times as many of each.
+Both have three hosts, because more daemons would wait for the processors. CPU time is that of the command and of its host's daemon,
+including the daemon's other work at that time. `apply` creates all these objects before the containers start, and is timed once.
+Each time includes the start of a shell, and that of curl for routes and the page. These are listed only if they take more than 30 ms.";
 
 /// Routes and requests of the page that are faster are left out of the table.
 const NOTEWORTHY_MS: f64 = 30.0;
@@ -54,7 +54,6 @@ const COMMANDS: &[&str] = &[
     "policy allow c1 c2:81",
     "policy explain c1 c2:81",
     "policy rm c1 c2:81",
-    "policy suggest default",
     "multicast ls",
     "export",
     "apply cluster.toml --prune",
@@ -113,7 +112,7 @@ fn of_size(size: usize, options: &Options) -> Vec<(String, Times)> {
         ("`weft restart` just after that", "weft restart"),
     ];
     let first = first.map(|(title, line)| (title.to_owned(), time(cluster.host(), line)));
-    cluster.complete();
+    cluster.start_containers();
 
     let host = cluster.host();
     let mut ui = host.spawn("ui", &[&host.program("weft"), "ui"]);
@@ -173,7 +172,8 @@ fn calls(host: &Host, page: &str) -> Vec<Call> {
 fn documented_routes() -> BTreeSet<&'static str> {
     let quoted = REFERENCE.split('`');
     let paths = quoted.filter_map(|text| text.strip_prefix("GET "));
-    paths.filter(|path| !path.contains("NAME")).collect()
+    // These hosts have no Docker.
+    paths.filter(|path| !path.contains("/compose/")).collect()
 }
 
 fn time(host: &Host, line: &str) -> Times {

@@ -6,8 +6,8 @@ use weft_lab::{Container, Host, Lab};
 
 use crate::hosts::is_idle;
 
+const HOSTS: usize = 3;
 /// Numbers of the small cluster.
-const HOSTS: usize = 2;
 const CONTAINERS: usize = 10;
 const SERVICES: usize = 100;
 const NAMES: usize = 30;
@@ -23,16 +23,14 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts two hosts, and writes `cluster.toml` for the first. `size`: multiple of the small
+    /// Starts the hosts, and writes `cluster.toml` for the first. `size`: multiple of the small
     /// cluster.
     pub(super) fn begin(size: usize) -> Self {
         let lab = Lab::new("commands");
         let wire = lab.subnet("a");
-        let hosts = (0..HOSTS * size).map(|n| lab.host(&format!("h{n}"), &wire));
+        let hosts = (0..HOSTS).map(|n| lab.host(&format!("h{n}"), &wire));
         let hosts = Vec::from_iter(hosts);
-        hosts[0].up(&[]);
-        hosts[1].join(&hosts[0]);
-        lab.wait_members(&hosts[..2]);
+        lab.cluster(&hosts);
 
         let file = hosts[0].dir().join("cluster.toml");
         std::fs::write(file, objects(size)).expect("the host's directory can be written");
@@ -44,13 +42,9 @@ impl Cluster {
         }
     }
 
-    /// Adds the containers, and the other hosts.
-    pub(super) fn complete(&mut self) {
+    pub(super) fn start_containers(&mut self) {
         let count = CONTAINERS * self.size;
         for (place, host) in self.hosts.iter().enumerate() {
-            if place >= 2 {
-                host.join(&self.hosts[0]);
-            }
             for n in (place..count).step_by(self.hosts.len()) {
                 let label = format!("tier=t{}", n / REPLICAS);
                 let container = host.serve_with(&format!("c{n}"), &["--label", &label]);
