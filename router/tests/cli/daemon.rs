@@ -100,7 +100,7 @@ fn prepared(line: &str, body: &Value, host: &Path) -> (u16, Value) {
             "warning_details": [{ "code": "clock", "text": "the clock is off" }]
         }),
         "GET /v1/asked" => json!({ "state_dir": host.join("state"), "run_dir": host }),
-        "GET /v1/peers" | "GET /v1/names" | "GET /v1/nodes" => json!([]),
+        "GET /v1/health" | "GET /v1/peers" | "GET /v1/names" | "GET /v1/nodes" => json!([]),
         "GET /v1/endpoints" => json!([{
             "id": "0011223344556677", "names": ["web", "www"], "kind": "container", "ip": "10.32.0.7",
             "ip6": "fd00::7", "network": "default", "node": "alpha", "node_id": "abcdefgh", "local": true,
