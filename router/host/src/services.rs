@@ -1,7 +1,7 @@
 //! Services on this host: published ports, balancing, health checks and names.
 
-pub mod changes;
-mod commands;
+mod changes;
+pub mod commands;
 pub mod connections;
 pub mod declared;
 mod drain;
