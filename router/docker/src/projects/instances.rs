@@ -218,7 +218,7 @@ fn ended(container: &Summary, life: Life, before: Option<&Instance>, is_server: 
         _ if life.is_stopped => Run::Stopped,
         // The engine would have started it again.
         None | Some(Run::Interrupted) if ending.always_restarts && !life.has_died => Run::Stopped,
-        Some(run) if !life.has_died => run,
+        Some(run) if !life.has_died || run == Run::Interrupted => run,
         _ if ending.lacked_memory && status != 0 => Run::OutOfMemory,
         _ if is_with_engine => Run::Interrupted,
         _ if before.is_none() && !life.has_died && STOPPED.contains(&status) => Run::Stopped,
