@@ -11,6 +11,8 @@ use weft_model::warning::{Class, Classified};
 
 /// A restart or a replacement leaves a service without a container for about this long.
 const GAP: Duration = Duration::from_secs(5);
+/// On a busy host, `docker compose restart` leaves containers stopped for about this long.
+const RESTART: Duration = Duration::from_secs(10);
 /// A container may take this long to start.
 const START: Duration = Duration::from_secs(300);
 
@@ -101,6 +103,7 @@ impl HealthWarning {
     pub fn patience(&self) -> (String, Duration) {
         let time = match self.code {
             Code::SlowStart => START,
+            Code::ServiceStopped | Code::StoppedOnPurpose => RESTART,
             _ => GAP,
         };
         let is_note = self.code == Code::StoppedOnPurpose;
