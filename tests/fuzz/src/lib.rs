@@ -41,8 +41,9 @@ impl Target {
     /// A property is violated.
     pub fn run(&self, data: &[u8]) -> Seen {
         COMPUTED.with(|()| ());
-        // The scene is created once, outside of the input's memory limit.
+        // These are created once, outside of the input's memory limit.
         LazyLock::force(&scene::SCENE);
+        LazyLock::force(&targets::PARITY_TABLES);
         let data = &data[..data.len().min(self.longest)];
         let mut seen = Seen::Refused;
         let peak = memory::peak_of(|| seen = (self.body)(data));

@@ -8,6 +8,8 @@ mod packets;
 mod records;
 mod texts;
 
+pub(crate) use packets::PARITY_TABLES;
+
 /// Result of an input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seen {

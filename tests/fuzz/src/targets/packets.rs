@@ -1,5 +1,7 @@
 //! Frames with packets, through the packet path without a kernel.
 
+use std::sync::LazyLock;
+
 use weft_carrier::measure::{Path, tcp_frame};
 use weft_core::crypto::Cipher;
 use weft_model::PeerNumber;
@@ -98,6 +100,12 @@ pub(super) fn packets_seeds() -> Vec<Vec<u8>> {
         ]),
     ]
 }
+
+/// The first decoding in a process computes 10 MB of tables.
+pub(crate) static PARITY_TABLES: LazyLock<()> = LazyLock::new(|| {
+    let mut path = Path::new(Cipher::ChaCha20Poly1305, 1400);
+    path.receive(FrameKind::Parity, &parity(0b1, 3, &[0; 64]));
+});
 
 /// This part of the only shard of a block.
 fn parity(bitmap: u8, part: u8, bytes: &[u8]) -> Vec<u8> {
