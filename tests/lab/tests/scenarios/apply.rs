@@ -205,3 +205,30 @@ fn parallel_runs_succeed_and_keep_all_objects() {
         "the mode has outlived its network"
     );
 }
+
+#[test]
+fn new_host_creates_and_removes_many_published_services_at_once() {
+    let lab = Lab::new("apply-many");
+    let [h1, h2] = lab.pair();
+    let services = (0..80).map(|n| format!("s{n}.publish = '{}:80'\n", 10_000 + n));
+    let file = format!("[services]\n{}", String::from_iter(services));
+
+    let created = apply(&h2, &file, &[]);
+    assert!(!created.stderr.contains("no longer needed"), "{created}");
+    assert_eq!(created.json()["changes"].as_array().unwrap().len(), 80);
+    lab.wait("all ports are open on both hosts", 20, || {
+        let listed = h1.weft(&["port", "ls", "--json"]).json();
+        let rows = listed["ports"].as_array().unwrap().iter();
+        rows.filter(|row| row["open_on"][1].is_object()).count() == 80
+    });
+    let rows = h1.weft(&["service", "ls", "--json"]).json();
+    let vips = rows
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|row| row["vip"].as_str());
+    assert_eq!(std::collections::BTreeSet::from_iter(vips).len(), 80);
+
+    apply(&h1, "[services]", &["--prune"]).ok();
+    assert_eq!(h1.weft(&["service", "ls", "--json"]).json(), json!([]));
+}
