@@ -84,12 +84,7 @@ pub(super) fn packets_seeds() -> Vec<Vec<u8>> {
         join([marked(3, packet)]),
         join([marked(2, &tcp_frame(6000, 1348, 1))]),
         join([marked(0, &six)]),
-        join([
-            marked(5, &parity(0b1, 3, packet)),
-            marked(0, packet),
-            marked(5, &parity(0b10_0010, 1, packet)),
-            marked(5, &parity(0b10_0010, 2, packet)),
-        ]),
+        repaired(packet),
         join([
             marked(4, &half(0, &six[..30])),
             marked(4, &half(1, &six[30..])),
@@ -101,10 +96,19 @@ pub(super) fn packets_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
+/// A copy of a packet, and a block of two packets that needs decoding.
+fn repaired(packet: &[u8]) -> Vec<u8> {
+    join([
+        marked(5, &parity(0b1, 3, packet)),
+        marked(0, packet),
+        marked(5, &parity(0b10_0010, 1, packet)),
+        marked(5, &parity(0b10_0010, 2, packet)),
+    ])
+}
+
 /// The first decoding in a process computes 10 MB of tables.
 pub(crate) static PARITY_TABLES: LazyLock<()> = LazyLock::new(|| {
-    let mut path = Path::new(Cipher::ChaCha20Poly1305, 1400);
-    path.receive(FrameKind::Parity, &parity(0b1, 3, &[0; 64]));
+    packets(&repaired(&tcp_frame(40, 0, 1)[HEAD..]));
 });
 
 /// This part of the only shard of a block.
