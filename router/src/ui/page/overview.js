@@ -21,7 +21,7 @@ export function overview(page) {
   return [
     headline(page, max.warnings),
     cluster.applications.length > 0 && section('Applications', applicationTiles(cluster.applications.slice(0, max.applications)),
-      cluster.applications.length > max.applications && more('/services', `All ${cluster.applications.length.toLocaleString('en')} services`)),
+      !isNarrow && cluster.applications.length > max.applications && more('/services', `All ${cluster.applications.length.toLocaleString('en')} services`)),
     figures(cluster),
     el('div', { class: 'columns' },
       section('Hosts', hostTiles(cluster.hosts.slice(0, max.hosts)),

@@ -17,7 +17,7 @@ export function servicesView(page) {
   const cards = (shown) => el('div', { class: 'cards' }, serviceCards(shown, status?.name, page.isWhole, counts));
   const applications = page.cluster.applications.filter(({ isOfDocker }) => isOfDocker);
   return [
-    (applications.length > 0 || failed.health) && list(page, 'Applications', applications, applicationTable, { error: failed.health }),
+    (applications.length > 0 || failed.health) && list(page, 'Applications', applications, applicationTable, { max: page.isNarrow ? 3 : 8, error: failed.health }),
     list(page, 'Services', services, cards, {
       max: page.isNarrow ? 3 : 12,
       error: failed.services,
