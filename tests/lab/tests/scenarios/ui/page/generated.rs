@@ -188,7 +188,7 @@ fn a_line_with_udp_flows_is_not_idle() {
     let texts = "return import(`${location.origin}/graph.js`).then(({ graph }) => {
         const boxes = ['a', 'b'].map((id) => ({ id, name: id, services: [], containers: [] }));
         const arrow = (proto, open, rate) => ({
-            from: 'a', to: 'b', port: 53, state: 'allowed', proto, open,
+            from: 'a', to: 'b', port: 53, state: 'allowed', through: [], proto, open,
             sent_per_sec: rate, received_per_sec: rate,
         });
         return [0, 2].map((flows) => [arrow('tcp', 1, 0), arrow('udp', flows, null)])

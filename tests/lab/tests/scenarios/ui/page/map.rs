@@ -40,7 +40,7 @@ fn the_map_shows_a_connection_and_a_refused_one_between_two_other_hosts() {
         "iB/s",
         " ms",
         "Retransmitted",
-        "Rule\nweb db:80",
+        "Rule\nshop/web db@default:80",
     ];
     shows(&lab, &browser, &details);
     h1.paste(&command(&browser, "weft why")).ok();
@@ -54,7 +54,7 @@ fn the_map_shows_a_connection_and_a_refused_one_between_two_other_hosts() {
     lab.wait("the rule works", 20, || h1.paste(&why).is_ok());
 
     browser.follow("Policy");
-    shows(&lab, &browser, &["shop/job", "db:80", "enforce"]);
+    shows(&lab, &browser, &["shop/job", "db@default:80", "enforce"]);
     browser.follow("Map");
     h3.isolate();
     shows(&lab, &browser, &["Connections of h3 may be missing"]);
