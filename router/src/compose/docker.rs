@@ -47,6 +47,11 @@ pub(super) fn set_restart_policy(ids: &[&str], policy: &str) -> Result<()> {
     output(&[&["update", "--restart", policy], ids].concat()).map(drop)
 }
 
+/// Fails if the container runs.
+pub(super) fn remove_stopped(id: &str) -> Result<()> {
+    output(&["rm", id]).map(drop)
+}
+
 pub(super) fn has_image(name: &str) -> bool {
     output(&["image", "inspect", "--format={{.Id}}", "--", name]).is_ok()
 }

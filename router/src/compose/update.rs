@@ -6,6 +6,7 @@
 //! ```
 
 mod files;
+mod leftovers;
 mod overlap;
 mod stage;
 mod steps;
@@ -97,6 +98,9 @@ impl<'a> Update<'a> {
             jobs: Vec::new(),
             is_current: false,
         };
+        if !self.arguments.is_dry_run() {
+            leftovers::remove(&mut prepared.replicas.before, services)?;
+        }
         let before = prepared.replicas.before.clone();
         let outdated = match self.starts() && !self.arguments.has(&["--no-recreate"]) {
             true => with_outdated_files(self.model, services)?,
