@@ -202,7 +202,13 @@ fn stop_on_purpose_is_a_note_that_outlasts_the_daemon() {
         shop.parts[1].run("weft doctor").ok();
     };
 
-    shop.on_h1("docker stop shop-web-1; weft restart");
+    // A stop that the daemon has not stored before its end counts as an exit.
+    shop.on_h1("docker stop shop-web-1");
+    shop.lab().wait("the stop is stored", 20, || {
+        shop.view("inspect", "shop/web", None)
+            .contains("it was stopped")
+    });
+    shop.on_h1("weft restart");
     notes("shop/web serves with 1 of 2 containers; shop-web-1 on h1: it was stopped");
     for part in &shop.parts {
         part.run("weft compose stop").ok();
