@@ -1,5 +1,7 @@
 //! weft repairs a long link that loses packets at random, and leaves all other links alone.
 
+use std::net::SocketAddr;
+
 use serde_json::Value;
 use weft_lab::{Container, Host, Lab, Link, Spawned};
 
@@ -59,6 +61,13 @@ impl Scene {
     }
 }
 
+/// The inner MTU with the outer IP header. Both IP versions cross the lossy link, and lost probes
+/// can move a pair to the other one.
+fn path_mtu(row: &Value) -> u64 {
+    let path: SocketAddr = row["path"].as_str().unwrap().parse().unwrap();
+    row["mtu"].as_u64().unwrap() + if path.is_ipv4() { 20 } else { 40 }
+}
+
 #[test]
 fn a_lossy_link_is_repaired_until_it_is_clean() {
     let scene = Scene::new("repair", ["--metrics 127.0.0.1:9783", ""]);
@@ -66,7 +75,7 @@ fn a_lossy_link_is_repaired_until_it_is_clean() {
     scene.wait_for(["not-needed"; 2]);
     scene.client.uploads(scene.server.ip(), 8);
     scene.assert_no_parity();
-    let mtu = scene.rows()[0]["mtu"].clone();
+    let mtu = path_mtu(&scene.rows()[0]);
 
     let link = scene.hosts[1].behind(LONG.losing(40));
     scene.wait_for(["on"; 2]);
@@ -76,7 +85,7 @@ fn a_lossy_link_is_repaired_until_it_is_clean() {
         .wait("no ping is lost", 60, || scene.lost_pings() == 0);
     scene.client.uploads(scene.server.ip(), 4);
     for row in scene.rows() {
-        assert_eq!(row["mtu"], mtu);
+        assert_eq!(path_mtu(&row), mtu, "{row}");
         let drops = row["drops"].as_object().unwrap();
         assert!(drops.keys().all(|reason| reason == "congested"), "{row}");
     }
