@@ -35,6 +35,7 @@
 //! * `base_input` (input, filter) accepts only DNS, echo requests and replies.
 //! * `base_forward` (forward, filter) drops transit between peers, which reach only this host's
 //!   containers. Containers reach each other only within a network.
+//! * `base_spare` (from `base_forward`) refuses clients of spare containers (`filter/spares.rs`).
 //! * `base_invalid` (from `base_forward`) drops packets that connection tracking can't place,
 //!   except the end of a connection that began untracked.
 //!
@@ -89,6 +90,7 @@ pub(crate) mod outside;
 mod packet;
 mod policy;
 pub(crate) mod published;
+mod spares;
 pub(crate) mod vxlan;
 
 use std::net::Ipv4Addr;

@@ -89,6 +89,8 @@ pub enum Closed {
     Nobody { address: IpAddr },
     /// The host of one of the addresses is down.
     NodeDown { node: NodeId },
+    /// The layout of the container's Compose project does not list its host.
+    Spare { endpoint: EndpointId },
     /// The service has no backend.
     NoBackend { service: ServiceName },
     /// The service doesn't have this port. Services never answer echo requests.
@@ -508,8 +510,11 @@ fn permit(view: &View, from: &Party<'_>, destination: Destination<'_>) -> Reach 
         (Party::Endpoint(from), Destination::Endpoint(to, traffic)) => match to.role() {
             Role::Host => to_host(view, from, to.node, traffic),
             Role::Container | Role::Outside(_) | Role::Lan(_) | Role::Device(_) => {
+                let is_own_host = from.is_host() && from.node == to.node;
                 if from.ip == to.ip {
                     Ok(Open::Itself)
+                } else if to.is_spare && !is_own_host {
+                    Err(Closed::Spare { endpoint: to.id })
                 } else {
                     to_container(view, from, to, traffic)
                 }

@@ -163,6 +163,8 @@ pub(crate) enum Fault {
         group: IpAddr,
         network: NetworkName,
     },
+    /// The layout of the container's Compose project does not list its host.
+    Spare,
     /// The address serves only DNS.
     DnsAlone,
     /// External endpoints never have such a connection.
@@ -431,6 +433,11 @@ impl Fault {
                 "wait a few seconds: weft is measuring the path MTU, which may be as low as \
                  {NARROWEST} bytes"
             )),
+            Fault::Spare => Some(
+                "restart a client that remembers this address; to see the copies in use, in the \
+                 project's directory: weft compose ps"
+                    .to_owned(),
+            ),
             Fault::InternalNetwork { repair, .. } | Fault::Policy { repair, .. } => repair.clone(),
             Fault::NetworkPolicy { policies, .. } => describe("networkpolicy", policies.first()?),
             Fault::NoServicePort { service, .. } | Fault::NoEndpoints { service } => {
@@ -665,6 +672,10 @@ impl fmt::Display for Fault {
             Fault::LanUntested { range } => {
                 write!(f, "unknown whether its router sends {range} to this host")
             }
+            Fault::Spare => write!(
+                f,
+                "the container is a spare copy, because the project's layout does not list its host"
+            ),
             Fault::DnsAlone => write!(f, "this address serves only DNS (port 53)"),
             Fault::NeverRouted { address } => {
                 write!(

@@ -415,6 +415,7 @@ impl Asked<'_> {
             }
             Closed::Host { node } => self.host_closed(node).at(Stage::Reach, self.host(&node)),
             Closed::External { why } => at(Fault::ExternalLimit { why }),
+            Closed::Spare { .. } => at(Fault::Spare),
             Closed::DnsAlone => at(Fault::DnsAlone),
             Closed::FromOutside => at(Fault::NotPublished),
             Closed::NeverRouted => at(Fault::NeverRouted {

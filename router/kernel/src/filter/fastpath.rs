@@ -19,6 +19,7 @@
 //! * The packet, or each segment of a GSO packet, fits the path: otherwise the slow path informs
 //!   the sender.
 //! * The container on this host has no bandwidth limit, because limits are queues on the slow path.
+//!   Nor is it spare.
 //!
 //! All other packets continue as if there were no program, so the programs may be removed at any
 //! time.
@@ -39,6 +40,7 @@ use weft_model::view::View;
 use weft_model::{AddressPlan, Proto};
 
 use self::program::{Place, VethValue, policy_bits};
+use super::spares::own_spares;
 use crate::plan::{path, veth_name};
 
 /// Name of the table that keeps state for the next daemon: family netdev, without rules.
@@ -286,7 +288,7 @@ pub fn plan_fast_path(
     }
 
     Some(FastPath {
-        veths: veths(local, &blocks),
+        veths: veths(view, local, &blocks),
         carriers,
         routes,
         memory: memory.clone(),
@@ -398,9 +400,14 @@ fn add_blocks(plan: &AddressPlan, net: Ipv4Net, network: u32, out: &mut Vec<(Ipv
     }
 }
 
-fn veths(local: &LocalFacts, blocks: &[(Ipv4Net, Place)]) -> BTreeMap<String, VethValue> {
+fn veths(
+    view: &View,
+    local: &LocalFacts,
+    blocks: &[(Ipv4Net, Place)],
+) -> BTreeMap<String, VethValue> {
+    let spares = own_spares(view);
     let mut veths = BTreeMap::new();
-    for veth in &local.veths {
+    for veth in local.veths.iter().filter(|veth| !spares.contains(&veth.ip)) {
         if local.limits.contains_key(&veth.id) || local.externals.contains(&veth.id) {
             continue;
         }

@@ -19,7 +19,8 @@ use super::icmp_errors::icmp_errors;
 use super::lookups::lookups;
 use super::policy::PolicyRules;
 use super::{
-    CLAMP, address_sets, both, for_host, host_sets, kube_proxy, lan, outside, pair_sets, vxlan,
+    CLAMP, address_sets, both, for_host, host_sets, kube_proxy, lan, outside, pair_sets, spares,
+    vxlan,
 };
 use crate::plan::{path, veth_name};
 
@@ -288,6 +289,7 @@ fn forward_chains(table: &mut Table, view: &View, local: &LocalFacts) {
         "ct state related goto base_related",
         "ct state invalid meta l4proto != {{ 1, 58 }} jump base_invalid",
         outside::missing_versions(table, view),
+        spares::netns_chain(table, view, local),
         lan::netns_chains(table, view),
         devices(table, view),
         policy.guarded,

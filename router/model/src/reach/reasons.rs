@@ -75,6 +75,10 @@ impl fmt::Display for Closed {
             ),
             Closed::Nobody { address } => write!(f, "no endpoint has the address {address}"),
             Closed::NodeDown { node } => write!(f, "host {node} is down"),
+            Closed::Spare { .. } => write!(
+                f,
+                "the container is a spare copy, which only the programs of its own host reach"
+            ),
             Closed::NoBackend { service } => {
                 write!(f, "service \"{service}\" has no backend")
             }

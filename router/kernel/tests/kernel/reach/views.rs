@@ -29,7 +29,13 @@ pub(crate) const HOST_PORTS: [u16; 3] = [8000, 8001, 22];
 /// partition, networks may exist twice or overlap, and services may share a VIP or a published
 /// port. One host may be down.
 pub(crate) fn views(hosts: RangeInclusive<u8>) -> impl Strategy<Value = View> {
-    let container = (hosts, 0..5_u8, 0..2_u8, 0..3_usize);
+    let container = (
+        hosts,
+        0..5_u8,
+        0..2_u8,
+        0..3_usize,
+        prop::bool::weighted(0.15),
+    );
     let block = (1..5_u8, 0..16_u8, prop::sample::select(vec![16_u8, 17, 20]));
     let publish = (0..3_u8, 0..HOST_PORTS.len());
     let port = (any::<bool>(), 0..PORTS.len(), vec(publish, 0..2));
@@ -51,12 +57,15 @@ pub(crate) fn views(hosts: RangeInclusive<u8>) -> impl Strategy<Value = View> {
         .prop_map(
             |(containers, networks, services, conflicts, down, vxlan, closed, rules)| {
                 let mut view = cluster();
-                for (host, net, part, name) in containers {
+                for (host, net, part, name, is_spare) in containers {
                     let third = 64 * (host - 1) + 16 * part;
                     let last = 2 + view.endpoints.len() as u8;
                     let ip = Ipv4Addr::new(10, 32 + net, third, last);
                     let kind = EndpointKind::Container;
-                    view.endpoints.push(endpoint(host, kind, ip, NAMES[name]));
+                    view.endpoints.push(Endpoint {
+                        is_spare,
+                        ..endpoint(host, kind, ip, NAMES[name])
+                    });
                 }
                 let named = networks.into_iter().zip(["blue", "green", "red"]);
                 view.networks.extend(named.map(|(blocks, name)| {

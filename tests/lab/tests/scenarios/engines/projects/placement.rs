@@ -6,6 +6,7 @@ use weft_lab::Out;
 
 use super::commands::has_warning;
 use super::{Engines, Project, server_at, two_hosts};
+use crate::labels::words;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -139,6 +140,48 @@ fn a_move_with_the_data_needs_no_consent_and_the_way_back_does() {
     assert_eq!(refusal(one, "up -d db"), "old-data");
     one.run("weft compose --accept old-data up -d db").ok();
     uses_only(&engines, two, "db-h1");
+}
+
+#[test]
+fn spare_refuses_the_clients_that_remember_its_address() {
+    let engines = two_hosts("placement-address");
+    let lab = &engines.scene.lab;
+    let file = SHOP.replace("['5432:80']", "['5432:80', '127.0.0.1:5433:80']");
+    let [one, two] = &on_both(&engines, "shop", &file);
+    one.run("weft compose up -d db web").ok();
+    two.run("weft compose up -d web").ok();
+    uses_only(&engines, two, "db-h1");
+    let addresses = || {
+        let all = one.run("docker exec shop-db-1 ip -o address show scope global");
+        let all = all.ok();
+        let fields = all.lines().filter_map(|line| words(line).get(3).copied());
+        Vec::from_iter(fields.map(|net| net.split('/').next().unwrap().to_owned()))
+    };
+    let answers = |address: &String| [one, two].map(|part| part.finds("web", address));
+    for address in addresses() {
+        assert_eq!(answers(&address), ["db-h1"; 2]);
+    }
+
+    one.run("weft compose stop db").ok();
+    wait_for_row(&engines, two, "db h1 stopped");
+    fill_volume(two);
+    two.run("weft compose up -d db").ok();
+    one.run("docker start shop-db-1").ok();
+    wait_for_row(&engines, one, "db h1 running, spare");
+    let addresses = addresses();
+    assert!(addresses.iter().any(|address| address.contains(':')));
+    for address in &addresses {
+        lab.wait("only its own host reaches the spare", 20, || {
+            server_at(&one.host, address, 80) == "db-h1" && answers(address) == [""; 2]
+        });
+        assert_eq!(server_at(&two.host, address, 80), "");
+    }
+    let why = two.run(&format!("weft why shop/web {}:80", addresses[0]));
+    assert!(why.stdout.contains("a spare copy"), "{why}");
+
+    // Its data can still be saved.
+    assert_eq!(server_at(&one.host, "127.0.0.1", 5433), "db-h1");
+    assert_eq!(one.finds("db", "db"), "db-h2");
 }
 
 #[test]
