@@ -6,10 +6,11 @@ use std::time::Duration;
 use anyhow::Result;
 use weft_client::Client;
 use weft_compose::arguments::Arguments;
-use weft_model::compose::ProjectState;
+use weft_model::compose::{ProjectState, Replica};
 
 use super::program::Compose;
 use super::replicas::{Replicas, is_awaited};
+use super::turn::OwnTurn;
 use super::{rollback, vips};
 
 /// Drains the containers that the command ends. Returns `None` if the rest is left to Compose.
@@ -28,45 +29,63 @@ pub(super) fn run(
         return Ok(None);
     }
 
-    // With `--timeout`, the user wants the containers gone by then.
-    let timeout = match arguments.stop_timeout().and_then(|secs| secs.parse().ok()) {
-        Some(secs) if verb != "restart" => timeout.min(Duration::from_secs(secs)),
-        _ => timeout,
-    };
+    if verb == "restart" {
+        return restart(project, arguments, compose, client, timeout);
+    }
 
-    // Containers must also stop while the daemon has a fault.
-    let replicas = drain(project, arguments, client, timeout);
-    let replicas = replicas.inspect_err(|error| {
-        eprintln!(
-            "weft: warning: can't drain the containers, so some requests can fail: {error:#}"
-        );
-    });
+    // With `--timeout`, the user wants the containers gone by then.
+    let limit = arguments.stop_timeout().and_then(|secs| secs.parse().ok());
+    let timeout = limit.map_or(timeout, |secs| timeout.min(Duration::from_secs(secs)));
+    let replicas = Replicas::read(client, project, arguments, timeout);
+    if let Err(error) = replicas.and_then(|replicas| drain(&replicas)) {
+        warn_undrained(&error);
+    }
     if verb == "down" && arguments.operands.is_empty() {
         rollback::forget(project);
         vips::remove_with_last_host(client, project, state);
     }
+    Ok(None)
+}
 
-    if verb != "restart" || !is_awaited() {
-        return Ok(None);
-    }
-    let replicas = replicas?;
+fn restart(
+    project: &str,
+    arguments: &Arguments,
+    compose: &Compose,
+    client: &Client,
+    timeout: Duration,
+) -> Result<Option<ExitCode>> {
+    let replicas = match Replicas::read(client, project, arguments, timeout) {
+        Err(error) if !is_awaited() => {
+            warn_undrained(&error);
+            return Ok(None);
+        }
+        replicas => replicas?,
+    };
+
+    let _turns = OwnTurn::to_replace(client, project, &ending(&replicas), timeout)?;
+    drain(&replicas)?;
     if let Some(code) = compose.run(&arguments.command)? {
         return Ok(Some(code));
     }
-    replicas.await_restarted()?;
+    if is_awaited() {
+        replicas.await_restarted()?;
+    }
     Ok(Some(ExitCode::SUCCESS))
 }
 
-fn drain<'a>(
-    project: &'a str,
-    arguments: &'a Arguments,
-    client: &'a Client,
-    timeout: Duration,
-) -> Result<Replicas<'a>> {
-    let replicas = Replicas::read(client, project, arguments, timeout)?;
-    let named = &arguments.operands;
+/// Containers must also stop while the daemon has a fault.
+fn warn_undrained(error: &anyhow::Error) {
+    eprintln!("weft: warning: can't drain the containers, so some requests can fail: {error:#}");
+}
+
+fn ending<'a>(replicas: &'a Replicas<'_>) -> Vec<&'a Replica> {
+    let named = &replicas.arguments.operands;
     let all = replicas.before.iter();
-    let ending = all.filter(|one| named.is_empty() || named.contains(&one.service));
-    replicas.drain(&ending.map(|one| one.id.as_str()).collect())?;
-    Ok(replicas)
+    all.filter(|one| named.is_empty() || named.contains(&one.service))
+        .collect()
+}
+
+fn drain(replicas: &Replicas<'_>) -> Result<()> {
+    let ids = ending(replicas).into_iter().map(|one| one.id.as_str());
+    replicas.drain(&ids.collect())
 }

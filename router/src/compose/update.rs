@@ -25,7 +25,6 @@ use weft_compose::start_first::{self, Order, order};
 use weft_compose::steps::{Steps, condition, has_running_dependent, selection};
 use weft_compose::watch::{monitor, stated_monitor};
 use weft_model::compose::Replica;
-use weft_model::objects::Turn;
 
 use super::docker;
 use super::program::Compose;
@@ -171,23 +170,12 @@ impl<'a> Update<'a> {
         Ok(prepared)
     }
 
-    /// Keeps commands on other hosts from ending their replicas of these services at the same time.
     /// An attached command would never give its turns back.
     fn take_turns(&self, ending: &[&Replica]) -> Result<Vec<OwnTurn<'a>>> {
-        let shared = ending
-            .iter()
-            .filter(|one| one.is_served_elsewhere || !one.unready_on.is_empty());
-        let services: BTreeSet<&String> = shared
-            .filter(|_| self.is_detached())
-            .map(|one| &one.service)
-            .collect();
-        let turns = services.into_iter().map(|name| Turn {
-            project: self.model.name.clone(),
-            service: Some(name.clone()),
-        });
-        turns
-            .map(|turn| OwnTurn::take(self.client, turn, self.timeout))
-            .collect()
+        if !self.is_detached() {
+            return Ok(Vec::new());
+        }
+        OwnTurn::to_replace(self.client, &self.model.name, ending, self.timeout)
     }
 
     /// Whether the command is an `up` that starts containers.

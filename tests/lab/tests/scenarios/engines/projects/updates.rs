@@ -527,15 +527,19 @@ fn commands_on_two_hosts_at_once_take_turns() {
     super::placement::wait_for_row(&engines, &parts[0], "web h2 running");
 
     unnoticed(&engines, || {
-        std::thread::scope(|scope| {
+        for command in ["up -d", "restart"] {
+            let line = format!("BEFORE='sleep 4' VERSION=v2 weft compose {command}");
+            std::thread::scope(|scope| {
+                for part in &parts {
+                    scope.spawn(|| part.run(&line).ok());
+                }
+            });
             for part in &parts {
-                scope.spawn(|| {
-                    part.run("BEFORE='sleep 4' VERSION=v2 weft compose up -d")
-                        .ok()
+                engines.scene.lab.wait("it serves again", 30, || {
+                    part.finds("web", "localhost") == "v2"
                 });
             }
-        });
-        is_served_by(&engines, "v2");
+        }
     });
 }
 
