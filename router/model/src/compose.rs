@@ -83,6 +83,8 @@ pub struct VersionsRequest {
 pub struct JobQuery {
     pub project: String,
     pub job: String,
+    /// Name of the job's image in this host's file.
+    pub image: String,
     pub wanted: Wanted,
     /// A service here with the job's `image` or `build`, and the name of its image.
     pub twin: Option<(String, String)>,

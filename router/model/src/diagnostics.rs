@@ -182,6 +182,8 @@ pub enum Question {
     },
     /// Whether that host has the same settings of a Compose service. It needs level 8.
     Settings(SettingsQuestion),
+    /// The image of that host's container of a Compose service. It needs level 8.
+    Image { project: String, service: String },
     /// Current traffic of that host's containers, for the map. The host measures it for a while
     /// after each question. The answer is the next few items of its report.
     Map {

@@ -71,6 +71,7 @@ impl Versions<'_> {
         let query = JobQuery {
             project: self.model.name.clone(),
             job: job.clone(),
+            image: self.model.image_of(job),
             wanted,
             twin: twin.map(|name| (name.clone(), self.model.image_of(name))),
         };

@@ -93,6 +93,10 @@ impl Daemon {
                 let _slot = SLOTS.acquire().await?;
                 Ok(docker.settings_for_member(question).await?)
             }
+            Question::Image { project, service } => {
+                let _slot = SLOTS.acquire().await?;
+                Ok(docker.image_for_member(&project, &service).await?)
+            }
             Question::Status { skip } => {
                 let _slot = SLOTS.acquire().await?;
                 let own = self.status().await.map_err(|error| error.0)?;

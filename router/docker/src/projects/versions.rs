@@ -5,21 +5,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::task::JoinSet;
 use weft_compose::versions::{Comparison, has_old_image, versions};
 use weft_core::store::Batch;
 use weft_host::engine::summary::{CONFIG_HASH_LABEL, Summary};
 use weft_host::error::ApiError;
-use weft_model::Label;
 use weft_model::compose::{HeldProject, HeldVersion, JobQuery, VersionsRequest, Wanted};
 use weft_model::diagnostics::{Question, SettingsQuestion};
 use weft_model::digest::sha256;
 use weft_model::objects::{
     COMPOSE_SERVICE_LABEL, Image, ONE_OFF_LABEL, PROJECT_LABEL, Placement, Settings, Version,
 };
-use weft_model::placement::Layout;
+use weft_model::placement::{Layout, Site};
+use weft_model::view::View;
+use weft_model::{Label, NodeId};
 
 use super::matching::{self, Products, Secret};
 use crate::Driver;
@@ -29,6 +30,14 @@ use crate::engine::{Engine, encoded, escaped};
 const IMAGE_LABEL: &str = "com.docker.compose.image";
 
 type Answer = Option<(Settings, Products)>;
+
+/// The image of a service's container, as the answer to [`Question::Image`].
+#[derive(Deserialize, Serialize)]
+struct UsedImage {
+    name: String,
+    /// `None` if the engine lacks it.
+    content: Option<Image>,
+}
 
 #[derive(Deserialize)]
 struct Container {
@@ -58,6 +67,17 @@ fn version_labels(labels: &BTreeMap<String, String>) -> String {
     json!([CONFIG_HASH_LABEL, IMAGE_LABEL].map(|key| labels.get(key))).to_string()
 }
 
+fn is_of(container: &Summary, project: &str, service: &str) -> bool {
+    (container.project(), container.service()) == (Some(project), Some(service))
+        && !container.is_one_off()
+}
+
+/// Returns the member at a site, if it can answer questions about versions.
+fn able_member(view: &View, site: &Site) -> Option<NodeId> {
+    let mut ids = view.members.iter().map(|member| member.id);
+    ids.find(|id| site.host == id.into() && site.is_alive && !view.behind.contains_key(id))
+}
+
 /// Returns the stored version of a service, while one of these containers has it.
 pub(super) fn present_version(
     placement: &Placement,
@@ -69,15 +89,14 @@ pub(super) fn present_version(
         .versions
         .get(&placement.service)?;
     let has_it = containers.iter().any(|one| {
-        (one.project(), one.service()) == (Some(&placement.project), Some(&placement.service))
-            && !one.is_one_off()
+        is_of(one, &placement.project, &placement.service)
             && stored.labels == Some(version_labels(&one.details.labels))
     });
     has_it.then(|| stored.version.clone())
 }
 
 /// Returns `None` if the engine lacks the image. Its id differs between Docker's two image stores.
-async fn inspect_image(engine: &Engine, name: &str, wanted: &Wanted) -> Option<Image> {
+async fn inspect_image(engine: &Engine, name: &str) -> Option<Image> {
     let path = format!("/images/{}", escaped(name));
     let found: InspectedImage = engine.get(&format!("{path}/json")).await.ok()?;
     let history: Vec<BuildStep> = engine.get(&format!("{path}/history")).await.ok()?;
@@ -97,7 +116,7 @@ async fn inspect_image(engine: &Engine, name: &str, wanted: &Wanted) -> Option<I
             .elapsed()
             .unwrap_or_default()
             .as_secs(),
-        is_shared: !wanted.is_built && found.repo_digests.iter().flatten().next().is_some(),
+        is_shared: found.repo_digests.iter().flatten().next().is_some(),
     })
 }
 
@@ -107,6 +126,14 @@ struct Subject<'a> {
     service: &'a str,
     wanted: &'a Wanted,
     has_own_file: bool,
+}
+
+impl Subject<'_> {
+    async fn inspect_image(&self, engine: &Engine, name: &str) -> Option<Image> {
+        let mut image = inspect_image(engine, name).await?;
+        image.is_shared &= !self.wanted.is_built;
+        Some(image)
+    }
 }
 
 impl Driver {
@@ -174,7 +201,7 @@ impl Driver {
         }
 
         let image = match container {
-            Some(container) => inspect_image(engine, &container.image, subject.wanted).await,
+            Some(container) => subject.inspect_image(engine, &container.image).await,
             None => None,
         };
         let previous = stored.as_ref().and_then(|one| one.version.image.as_ref());
@@ -198,7 +225,7 @@ impl Driver {
         Ok(Some(next).filter(|next| Some(next) != stored.as_ref()))
     }
 
-    /// Answers a [`JobQuery`]. A run whose version is unknown counts.
+    /// Answers a [`JobQuery`]. Of a run without a stated version, only the image is known.
     pub async fn host_of_old_run(&self, query: JobQuery) -> Result<Option<Label>, ApiError> {
         let subject = Subject {
             project: &query.project,
@@ -213,15 +240,80 @@ impl Driver {
         let (mut twin, mut new) = (None, None);
         if let Some((service, image)) = &query.twin {
             twin = self.stored_version(&query.project, service);
-            new = inspect_image(&self.listed_engine().await?, image, &query.wanted).await;
+            new = subject
+                .inspect_image(&self.listed_engine().await?, image)
+                .await;
         }
-        let is_old = |run: &Version| {
-            let images = run.image.as_ref().zip(new.as_ref());
-            comparison.replaces(&run.settings, rand::random())
-                || images.is_some_and(|(job, new)| has_old_image(job, new, twin.as_ref()))
+        let is_old_image = |job: Option<&Image>| {
+            let images = job.zip(new.as_ref());
+            images.is_some_and(|(job, new)| has_old_image(job, new, twin.as_ref()))
         };
-        let old = versions(&layout).find(|(site, run)| !site.local && is_old(run));
-        Ok(old.map(|(site, _)| site.node.clone()))
+
+        for site in layout.listed().into_iter().filter(|site| !site.local) {
+            let is_old = match site.placement.as_ref().and_then(|one| one.version.as_ref()) {
+                Some(run) => {
+                    comparison.replaces(&run.settings, rand::random())
+                        || is_old_image(run.image.as_ref())
+                }
+                // Compose's names for built images depend on its version.
+                None => self.used_image(&subject, site).await?.is_some_and(|used| {
+                    (used.name != query.image && !query.wanted.is_built)
+                        || is_old_image(used.content.as_ref())
+                }),
+            };
+            if is_old {
+                return Ok(Some(site.node.clone()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns `None` if the host has no such container, is down, or runs the previous release.
+    async fn used_image(
+        &self,
+        subject: &Subject<'_>,
+        site: &Site,
+    ) -> Result<Option<UsedImage>, ApiError> {
+        let view = self.core.current_view()?;
+        let Some(host) = able_member(&view, site) else {
+            return Ok(None);
+        };
+        let question = Question::Image {
+            project: subject.project.to_owned(),
+            service: subject.service.to_owned(),
+        };
+        let answer = self.core.ask_with_retry(host, &question).await;
+        answer.map_err(|error| {
+            let (job, node) = (subject.service, &site.node);
+            ApiError::conflict(format!(
+                "can't ask {node} with which image {job} has run: {error}; repeat the command"
+            ))
+        })
+    }
+
+    /// Answers [`Question::Image`].
+    pub async fn image_for_member(
+        &self,
+        project: &str,
+        service: &str,
+    ) -> serde_json::Result<Vec<u8>> {
+        let containers = self.private.summaries();
+        let engine = self.state.engine.lock().await.clone();
+        let found = containers.iter().find(|one| is_of(one, project, service));
+
+        let mut used = None;
+        if let Some((container, engine)) = found.zip(engine) {
+            let details = &container.details;
+            let content = inspect_image(&engine, &details.image_id).await;
+            used = Some(UsedImage {
+                name: details.image.clone(),
+                content: content.map(|image| Image {
+                    since: details.created,
+                    ..image
+                }),
+            });
+        }
+        serde_json::to_vec(&used)
     }
 
     fn layout_of(&self, subject: &Subject<'_>) -> Result<Layout, ApiError> {
@@ -259,12 +351,8 @@ impl Driver {
         for (site, version) in &others {
             if own.is_some_and(|own| own.version.settings.id == version.settings.id) {
                 equal.push(version.settings);
-            } else if site.is_alive {
-                let member = view
-                    .members
-                    .iter()
-                    .find(|one| site.host == (&one.id).into());
-                hosts.extend(member.map(|member| (version.settings, member.id)));
+            } else if let Some(host) = able_member(&view, site) {
+                hosts.insert(version.settings, host);
             }
         }
 

@@ -151,3 +151,50 @@ fn hosts_that_build_their_own_images_update_with_the_job_s_host_first() {
     }
     has_one_version(&engines, [one, two]);
 }
+
+#[test]
+fn job_of_plain_compose_counts_only_with_the_image_of_the_new_code() {
+    let engines = two_hosts("versions-plain");
+    let file = "services:
+      migrate: { image: 'app:${TAG:-latest}', command: 'true' }
+      web:
+        image: 'app:${TAG:-latest}'
+        stop_signal: KILL
+        depends_on: { migrate: { condition: service_completed_successfully } }";
+    let [one, two] = &on_both(&engines, "shop", file);
+    let up = |variables: &str| {
+        one.run(&format!(
+            "{variables} weft compose --dependency-timeout 5s up -d web"
+        ))
+    };
+    let migrate = |variables: &str| {
+        copy_image(one, two);
+        two.run(&format!("{variables} docker compose up migrate"))
+            .ok();
+    };
+    let is_kept = |variables: &str| {
+        let web = one.run("docker compose ps -q web").ok();
+        let error = up(variables).fails_with(1);
+        assert!(error.contains("migrate on h2 to run with"), "{error}");
+        assert_eq!(one.run("docker compose ps -q web").ok(), web);
+    };
+    build(one);
+    copy_image(one, two);
+    two.run("weft compose up -d migrate").ok();
+    up("").ok();
+
+    build(one);
+    migrate("");
+    up("").ok();
+    up("").ok();
+
+    build(one);
+    is_kept("");
+    migrate("");
+    up("").ok();
+
+    one.run("docker tag app app:2").ok();
+    is_kept("TAG=2");
+    migrate("TAG=2");
+    up("TAG=2").ok();
+}
