@@ -111,6 +111,10 @@ async fn watch_engines(driver: &Arc<Driver>) {
 async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
     // Subscribes first, so that no change is missed.
     let mut events = engine.events().await?;
+    // Only events tell a stop from an exit, and the previous daemon may have missed or not stored one.
+    for event in events.earlier().await? {
+        driver.note_life(&event);
+    }
     // Containers can start from now on, and need the engine's directory.
     driver.engine_info(engine).await?;
     let stop_timeout = engine.default_stop_timeout().await;

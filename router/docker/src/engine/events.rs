@@ -18,6 +18,8 @@ const MAX_EVENT: usize = 1 << 20;
 /// Longest time that a working stream needs for an event.
 const MAX_DELAY: Duration = Duration::from_secs(5);
 
+const NO_EVENTS: &str = "can't receive Docker's events";
+
 /// Stream of events, one per line. Its times count from 1970, on the clock that the engine shares.
 pub(crate) struct Events {
     engine: Engine,
@@ -33,12 +35,23 @@ impl Events {
     pub(super) async fn subscribe(engine: Engine, max_silence: Duration) -> Result<Self> {
         let opened = now();
         Ok(Self {
-            lines: open(&engine, opened, max_silence).await?,
+            lines: open(&engine, opened, None, max_silence).await?,
             engine,
             max_silence,
             opened,
             since: opened,
         })
+    }
+
+    /// Returns the events before the subscription. The engine keeps its last 256 in memory.
+    pub(crate) async fn earlier(&self) -> Result<Vec<Event>> {
+        let until = Some(self.opened - Duration::from_nanos(1));
+        let mut lines = open(&self.engine, Duration::from_secs(1), until, REQUEST_TIMEOUT).await?;
+        let mut events = Vec::new();
+        while let Some(line) = lines.next().await.context(NO_EVENTS)? {
+            events.push(parse(&line)?);
+        }
+        Ok(events)
     }
 
     /// Returns the next event, or `None` if the caller must call [`Self::renew`]. Fails when the
@@ -48,11 +61,10 @@ impl Events {
     pub(crate) async fn next(&mut self) -> Result<Option<Event>> {
         let line = match self.lines.next().await {
             Err(ReadError::Silent(_)) => return Ok(None),
-            line => line.context("can't receive Docker's events")?,
+            line => line.context(NO_EVENTS)?,
         };
         let line = line.context("Docker has stopped")?;
-        let event: Event =
-            serde_json::from_slice(&line).context("can't read an event of Docker")?;
+        let event = parse(&line)?;
 
         // The previous stream has missed this event. The engine keeps only the last 256.
         let time = Duration::from_nanos(event.time);
@@ -67,13 +79,22 @@ impl Events {
     /// Replaces the stream, without losing or repeating an event.
     pub(crate) async fn renew(&mut self) -> Result<()> {
         let opened = now();
-        self.lines = open(&self.engine, self.since, self.max_silence).await?;
+        self.lines = open(&self.engine, self.since, None, self.max_silence).await?;
         self.opened = opened;
         Ok(())
     }
 }
 
-async fn open(engine: &Engine, since: Duration, max_silence: Duration) -> Result<Lines> {
+fn parse(line: &[u8]) -> Result<Event> {
+    serde_json::from_slice(line).context("can't read an event of Docker")
+}
+
+async fn open(
+    engine: &Engine,
+    since: Duration,
+    until: Option<Duration>,
+    max_silence: Duration,
+) -> Result<Lines> {
     let filters = json!({
         "type": ["container", "network", "volume", "daemon"],
         "event": [
@@ -81,10 +102,11 @@ async fn open(engine: &Engine, since: Duration, max_silence: Duration) -> Result
             "health_status", "pause", "unpause", "reload",
         ],
     });
+    let text = |time: Duration| format!("{}.{:09}", time.as_secs(), time.subsec_nanos());
+    let until = until.map_or(String::new(), |time| format!("&until={}", text(time)));
     let path = format!(
-        "/events?since={}.{:09}&filters={}",
-        since.as_secs(),
-        since.subsec_nanos(),
+        "/events?since={}{until}&filters={}",
+        text(since),
         encoded(&filters)
     );
 

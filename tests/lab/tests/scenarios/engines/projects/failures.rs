@@ -202,14 +202,18 @@ fn stop_on_purpose_is_a_note_that_outlasts_the_daemon() {
         shop.parts[1].run("weft doctor").ok();
     };
 
-    // A stop that the daemon has not stored before its end counts as an exit.
-    shop.on_h1("docker stop shop-web-1");
-    shop.lab().wait("the stop is stored", 20, || {
-        shop.view("inspect", "shop/web", None)
-            .contains("it was stopped")
+    let one_is_stopped = "shop/web serves with 1 of 2 containers; shop-web-1 on h1: it was stopped";
+    shop.on_h1("docker stop shop-web-1; weft restart");
+    notes(one_is_stopped);
+
+    shop.on_h1("docker start shop-web-1");
+    shop.lab().wait("web works", 20, || {
+        shop.view("inspect", "shop/web", None).contains(" works")
     });
-    shop.on_h1("weft restart");
-    notes("shop/web serves with 1 of 2 containers; shop-web-1 on h1: it was stopped");
+    shop.engines.scene.h1.kill9();
+    shop.on_h1("docker stop shop-web-1");
+    shop.engines.scene.h1.up(&[]);
+    notes(one_is_stopped);
     for part in &shop.parts {
         part.run("weft compose stop").ok();
     }
