@@ -203,24 +203,33 @@ impl Facts<'_> {
     }
 }
 
+/// An engine that ends stops its containers. Their events are those of `docker stop`, and its stream
+/// of events can end before them.
+fn ends_with_engine(end: u64, engine_end: u64) -> bool {
+    end.abs_diff(engine_end) < SHUTDOWN_SECS
+}
+
+/// Returns the cause that a container's record has for its end at this time.
+fn known_cause(record: &Instance, end: u64) -> Option<Run> {
+    match record.run {
+        Run::Unknown => ends_with_engine(end, record.since).then_some(Run::Interrupted),
+        run => (!run.may_run() && record.since == end).then_some(run),
+    }
+}
+
 /// Returns why a container has ended.
 fn ended(container: &Summary, life: Life, before: Option<&Instance>, is_server: bool) -> Run {
     let ending = &container.ending;
     let status = container.exit_code;
-    let known = before.filter(|old| !old.run.may_run() && Some(old.since) == ending.time);
-    // An engine that ends can close its stream of events before it stops its containers.
-    let engine_ended = before
-        .filter(|old| old.run == Run::Unknown)
-        .map(|old| old.since);
-    let times = engine_ended.zip(ending.time);
-    let is_with_engine = times.is_some_and(|(engine, own)| engine.abs_diff(own) < SHUTDOWN_SECS);
-    match known.map(|old| old.run) {
+    let known = before
+        .zip(ending.time)
+        .and_then(|(old, end)| known_cause(old, end));
+    match known {
         _ if life.is_stopped => Run::Stopped,
         // The engine would have started it again.
         None | Some(Run::Interrupted) if ending.always_restarts && !life.has_died => Run::Stopped,
         Some(run) if !life.has_died || run == Run::Interrupted => run,
         _ if ending.lacked_memory && status != 0 => Run::OutOfMemory,
-        _ if is_with_engine => Run::Interrupted,
         _ if before.is_none() && !life.has_died && STOPPED.contains(&status) => Run::Stopped,
         // Without the event, it may have ended with its host.
         _ if !life.has_died && before.is_some_and(|old| old.run.may_run()) => Run::Exited(status),
@@ -234,8 +243,7 @@ pub(super) fn without_engine(mut records: Vec<Instance>, now: u64) -> Vec<Instan
     for one in &mut records {
         match one.run {
             Run::Unknown => {}
-            // The events of the engine's own end are those of `docker stop`.
-            Run::Stopped if now < one.since + SHUTDOWN_SECS => one.run = Run::Interrupted,
+            Run::Stopped if ends_with_engine(one.since, now) => one.run = Run::Interrupted,
             run if run.may_run() => (one.run, one.since) = (Run::Unknown, now),
             _ => {}
         }
