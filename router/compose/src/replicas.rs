@@ -83,6 +83,20 @@ pub fn last_good<'a>(
         })
 }
 
+/// Takes out the replacements of these services that have never run, and whose old containers still
+/// exist. Compose creates a replacement under a temporary name, removes the old container, and renames
+/// the new one. After an interruption between the first two steps, its next run fails on that name.
+pub fn take_leftovers(all: &mut Vec<Replica>, services: &[&String]) -> Vec<Replica> {
+    let temporary = |old: &Replica| format!("{:.12}_{}", old.id, old.name);
+    let names: Vec<String> = all.iter().map(temporary).collect();
+    let is_left = |one: &mut Replica| {
+        one.state == ServiceState::Created
+            && services.contains(&&one.service)
+            && names.contains(&one.name)
+    };
+    all.extract_if(.., is_left).collect()
+}
+
 fn ports_before(replica: &Replica, before: &[Replica]) -> BTreeSet<u16> {
     let earlier = before.iter().filter(|one| one.service == replica.service);
     earlier.flat_map(|one| one.open_ports.clone()).collect()
@@ -185,6 +199,28 @@ pub(crate) mod tests {
         before[0].is_served_elsewhere = true;
         assert_eq!(needed_counts(&before, &[])["web"], 1);
         assert!(needed_counts(&before, &["db".to_owned()]).is_empty());
+    }
+
+    #[test]
+    fn a_replacement_is_left_over_only_if_it_never_ran_and_the_old_container_exists() {
+        let old = web("0123456789abcdef", &[80]);
+        let new = |state| Replica {
+            name: format!("0123456789ab_{}", old.name),
+            state,
+            ..web("2", &[])
+        };
+        let [created, running] = [ServiceState::Created, ServiceState::Running].map(new);
+        let taken = |all: &[&Replica], service: &str| {
+            let mut all = Vec::from_iter(all.iter().copied().cloned());
+            take_leftovers(&mut all, &[&service.to_owned()])
+        };
+        assert_eq!(
+            taken(&[&old, &created], "web"),
+            std::slice::from_ref(&created)
+        );
+        assert_eq!(taken(&[&old, &created], "db"), []);
+        assert_eq!(taken(&[&old, &running], "web"), []);
+        assert_eq!(taken(&[&created], "web"), []);
     }
 
     #[test]

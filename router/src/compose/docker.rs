@@ -47,9 +47,9 @@ pub(super) fn set_restart_policy(ids: &[&str], policy: &str) -> Result<()> {
     output(&[&["update", "--restart", policy], ids].concat()).map(drop)
 }
 
-/// Fails if the container runs.
-pub(super) fn remove_stopped(id: &str) -> Result<()> {
-    output(&["rm", id]).map(drop)
+/// Fails if a container runs.
+pub(super) fn remove_stopped(ids: &[&str]) -> Result<()> {
+    output(&[&["rm"], ids].concat()).map(drop)
 }
 
 pub(super) fn has_image(name: &str) -> bool {
@@ -92,5 +92,5 @@ pub(super) fn remove(ids: &BTreeSet<&str>, timeout: Option<&str>) -> Result<()> 
     let ids: Vec<&str> = ids.iter().copied().collect();
     let flags: Vec<&str> = timeout.into_iter().flat_map(|time| ["-t", time]).collect();
     output(&[&["stop"], &flags[..], &ids].concat())?;
-    output(&[&["rm"], &ids[..]].concat()).map(drop)
+    remove_stopped(&ids)
 }
