@@ -163,7 +163,13 @@ fn set_mode(args: NetworkArgs, mode: PolicyMode, client: &Client) -> anyhow::Res
     let applied: ModeSpec = client.post(&routes::SET_POLICY_MODE, &ModeSpec { network, mode })?;
     show::data(args.json.json, &applied, mode_text);
     if mode == PolicyMode::Enforce {
-        note_unenforced(&client.get(&routes::POLICY)?.rules);
+        // The mode is set, so the command has not failed.
+        match client.get(&routes::POLICY) {
+            Ok(policy) => note_unenforced(&policy.rules),
+            Err(error) => eprintln!(
+                "weft: note: unknown whether the rules name containers of other networks: {error}"
+            ),
+        }
     }
     Ok(())
 }
