@@ -24,6 +24,7 @@ use crate::linux::system::netns::inside;
 use crate::linux::system::sysctl;
 use crate::plan::container_routes::RoutedBy;
 use crate::plan::{plan_veth, veth_name};
+use crate::state::Family;
 
 /// Returns the name of the container's end while it is in the host's namespace.
 fn waiting_name(id: &EndpointId) -> String {
@@ -110,7 +111,7 @@ pub fn disable_ipv6(netns: &OwnedFd, ip: Ipv4Addr) -> Result<()> {
 
 /// Adds the settings that engines don't make: permanent neighbours, the route to virtual IPs, and
 /// routes for replies. Returns the interface's name in the container, or `None` if it does not
-/// exist yet or is down.
+/// exist yet, is down, or is not ready for another MAC address.
 pub fn complete_engine_veth(
     netns: &OwnedFd,
     addresses: &AddressPlan,
@@ -134,6 +135,13 @@ pub fn complete_engine_veth(
         if link.mac != mac
             && let [_, _, a, b, c, d] = link.mac[..]
         {
+            // Docker 28 announces the old address before it adds the gateway's routes, and fails the
+            // start if the address has changed by then.
+            let routes = ns.rtnl.routes_of(link.index, Family::V4).doing(doing)?;
+            if routes.iter().all(|route| route.gateway.is_none()) {
+                return Ok(None);
+            }
+
             ns.rtnl.set_mac(link.index, mac).doing(doing)?;
             let link_local = |ip| IpNet::new_assert(container_link_local(ip).into(), 64);
             if assigned
