@@ -12,8 +12,10 @@ const RETRANSMISSION: Duration = Duration::from_millis(200);
 const NEGLIGIBLE: Duration = Duration::from_millis(2);
 /// Factor by which a path must differ to be better or worse.
 const MARGIN: f64 = 1.2;
+/// Bytes of a TCP segment.
+const SEGMENT: f64 = 1400.0;
 /// Bytes per round trip of a TCP stream that loses every packet, by Mathis et al. (1997).
-const MATHIS: f64 = 1400.0 * 1.22;
+const MATHIS: f64 = SEGMENT * 1.22;
 /// Senders that exceed the rate of this many such streams don't slow down for loss.
 const STREAMS: f64 = 16.0;
 /// Rate of a transfer that nothing is known to limit, in bytes per second.
@@ -68,13 +70,19 @@ impl Estimate {
         MATHIS / (self.rtt.as_secs_f64() * loss.sqrt())
     }
 
+    /// A stream waits for a timeout if a packet and its repetition are both lost. On a short path
+    /// with heavy loss, that takes most of its time.
+    fn stream_with_timeouts(self) -> f64 {
+        let waiting = RETRANSMISSION.as_secs_f64() * self.loss.powi(2) / SEGMENT;
+        (self.stream(self.loss).recip() + waiting).recip()
+    }
+
     pub(super) fn plain(self) -> Outlook {
-        let stream = self.stream(self.loss);
         let carried = self.carried as f64;
-        let transfer = if carried > stream * STREAMS {
+        let transfer = if carried > self.stream(self.loss) * STREAMS {
             UNLIMITED
         } else {
-            stream.max(carried)
+            self.stream_with_timeouts().max(carried)
         };
         Outlook {
             request: self.rtt + (RETRANSMISSION + self.rtt).mul_f64(self.loss),
@@ -153,6 +161,12 @@ mod tests {
             let found = compare(estimate.plain(), estimate.repaired());
             assert_eq!(found, verdict, "{estimate:?}");
         }
+    }
+
+    #[test]
+    fn a_short_path_with_heavy_loss_loses_against_a_longer_one_with_less() {
+        let [direct, relay] = [path(0.6, 20.0, 0), path(1.2, 8.0, 0)].map(Estimate::plain);
+        assert_eq!(compare(direct, relay), Verdict::Better);
     }
 
     #[test]

@@ -254,7 +254,8 @@ fn best_path_is_found(seed: u64) {
 
 #[test]
 fn no_path_is_clearly_better_than_the_chosen_one() {
-    (0..15).for_each(best_path_is_found);
+    // With the last seed, all near paths lose packets, and the direct one the most.
+    (0..15).chain([177]).for_each(best_path_is_found);
 }
 
 #[test]
