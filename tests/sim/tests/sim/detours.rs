@@ -326,7 +326,10 @@ fn equally_bad_links(seed: u64) {
     scene.assert_changes(2);
     assert!(datagrams < usual * 2, "{datagrams} against {usual}");
     assert!(scene.peer(0, 1).lasting_loss.is_some());
-    assert!(scene.has_path(PathState::AlsoLossy));
+    // A relay that is too far gets no probes for its loss.
+    let is_far = scene.truth(Some(2)).1 > scene.request_time(None);
+    let is_named_slower = is_far && scene.has_path(PathState::Worse(Drawback::Slower));
+    assert!(is_named_slower || scene.has_path(PathState::AlsoLossy));
 
     scene.impair_uplink(CLEAN);
     scene.until(60, |scene| scene.peer(0, 1).lasting_loss.is_none());
