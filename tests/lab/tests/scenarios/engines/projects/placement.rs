@@ -167,7 +167,7 @@ fn spare_refuses_the_clients_that_remember_its_address() {
     fill_volume(two);
     two.run("weft compose up -d db").ok();
     one.run("docker start shop-db-1").ok();
-    wait_for_row(&engines, one, "db h1 running, spare");
+    wait_for_status(&engines, one, "a spare copy on h1");
     let addresses = addresses();
     assert!(addresses.iter().any(|address| address.contains(':')));
     for address in &addresses {
