@@ -104,9 +104,7 @@ pub fn of_selected_files(version: &Version, history: &History) -> Option<Refusal
         return None;
     }
 
-    let services = version.file["services"].as_object().into_iter().flatten();
-    let changed = services.filter(|(name, service)| **service != last.file["services"][name]);
-    let changed: Vec<&str> = changed.map(|(name, _)| name.as_str()).collect();
+    let changed = changed_services(version, last);
     let files = |version: &Version| {
         let names = version
             .selected
@@ -125,6 +123,38 @@ pub fn of_selected_files(version: &Version, history: &History) -> Option<Refusal
             changed.join(", ")
         ))
     })
+}
+
+/// Finds a deployment from a second directory, as when `staging/` and `production/` have one project
+/// name. A checkout that has replaced the last one is no second directory.
+pub fn of_source(
+    version: &Version,
+    history: &History,
+    has_project: impl Fn(&Path) -> bool,
+) -> Option<Refusal> {
+    let last = history.versions.last()?;
+    // On a colleague's machine, only the end of the path is the same.
+    let sibling = version.source.with_file_name(last.source.file_name()?);
+    let mut others = [&last.source, &sibling].into_iter();
+    let other = others.find(|path| **path != version.source && has_project(path))?;
+
+    let changed = changed_services(version, last);
+    (!changed.is_empty()).then(|| {
+        Risk::OtherDirectory.because(format!(
+            "{} was deployed from {}, but this command uses {}, and would change {}. For a second \
+             environment, choose another project name by -p or COMPOSE_PROJECT_NAME",
+            version.file["name"].as_str().unwrap_or_default(),
+            other.display(),
+            version.source.display(),
+            changed.join(", ")
+        ))
+    })
+}
+
+fn changed_services<'a>(version: &'a Version, last: &Version) -> Vec<&'a str> {
+    let services = version.file["services"].as_object().into_iter().flatten();
+    let changed = services.filter(|(name, service)| **service != last.file["services"][name]);
+    changed.map(|(name, _)| name.as_str()).collect()
 }
 
 /// The facts about one host.
@@ -304,6 +334,31 @@ mod tests {
             let next = made(files, password);
             assert_eq!(of_selected_files(&next, &history).is_some(), is_refused);
             assert_eq!(of_selected_files(&next, &History::default()), None);
+        }
+    }
+
+    #[test]
+    fn another_directory_is_refused_only_beside_the_last_one() {
+        let made = |source: &str, password| Version {
+            source: source.into(),
+            ..version(&json!({"environment": {"PASSWORD": password}}))
+        };
+        let history = History {
+            versions: vec![made("/ann/prod", "a")],
+            ..History::default()
+        };
+        for (source, other, password, is_refused) in [
+            ("/ann/prod", "/ann/staging", "b", false),
+            ("/ann/staging", "/ann/prod", "b", true),
+            ("/ann/staging", "/ann/prod", "a", false),
+            ("/ann/prod/staging", "/ann/prod", "b", true),
+            ("/bob/prod", "/bob/staging", "b", false),
+            ("/bob/staging", "/bob/prod", "b", true),
+            ("/ci/build-17", "/ci/other", "b", false),
+        ] {
+            let has_project = |path: &Path| [source, other].map(Path::new).contains(&path);
+            let refusal = of_source(&made(source, password), &history, has_project);
+            assert_eq!(refusal.is_some(), is_refused, "{source} {other}");
         }
     }
 

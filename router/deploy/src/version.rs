@@ -29,6 +29,8 @@ pub struct Version {
     /// The Compose files and variable files that the command has selected, apart from those that
     /// Compose reads by default. Relative to the project's directory, if they are in it.
     pub selected: BTreeSet<PathBuf>,
+    /// The project's directory on the deploying machine.
+    pub source: PathBuf,
     /// As [`Paths::needed`](crate::paths::Paths::needed).
     pub needed: BTreeMap<PathBuf, BTreeSet<String>>,
 }

@@ -111,6 +111,7 @@ impl<'a> Draft<'a> {
             pins,
             unset: project.unset.clone(),
             selected: project.selected.clone(),
+            source: project.reader.directory.clone(),
             needed: draft.paths.needed.clone(),
         };
 

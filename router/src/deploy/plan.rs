@@ -10,7 +10,7 @@ use weft_compose::preview::{Earlier, Preview};
 use weft_compose::storage::has_files;
 use weft_deploy::history::History;
 use weft_deploy::paths::{bound, dotted};
-use weft_deploy::refusals::{Site, absent_hosts, of_selected_files, of_variables};
+use weft_deploy::refusals::{Site, absent_hosts, of_selected_files, of_source, of_variables};
 use weft_deploy::settings::{Settings, Targets};
 use weft_model::NodeName;
 
@@ -19,6 +19,7 @@ use super::draft::Draft;
 use super::fleet::Fleet;
 use super::link::Link;
 use super::progress::Progress;
+use super::reader::has_compose_file;
 use super::request::{Findings, Request, Survey, UpCommand};
 use super::tree;
 use crate::compose::OwnFlags;
@@ -298,6 +299,7 @@ impl Plan {
         if draft.project.is_some() {
             refusals.extend(of_variables(&draft.version, history));
             refusals.extend(of_selected_files(&draft.version, history));
+            refusals.extend(of_source(&draft.version, history, has_compose_file));
         }
         for (host, link) in self.hosts.iter().zip(&fleet.links) {
             let site = Site {

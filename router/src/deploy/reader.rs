@@ -52,8 +52,13 @@ pub(super) struct Reader {
 pub(super) fn nearest_directory() -> Option<PathBuf> {
     let start = std::env::current_dir().ok()?;
     let mut all = start.ancestors();
-    all.find(|one| DEFAULT_FILES.iter().any(|name| one.join(name).exists()))
-        .map(Path::to_owned)
+    all.find(|one| has_compose_file(one)).map(Path::to_owned)
+}
+
+pub(super) fn has_compose_file(directory: &Path) -> bool {
+    DEFAULT_FILES
+        .iter()
+        .any(|name| directory.join(name).exists())
 }
 
 /// Returns whether a file has the key `x-weft`, in any style of YAML. That includes JSON.

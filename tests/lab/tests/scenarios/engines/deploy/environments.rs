@@ -33,6 +33,10 @@ fn staging_gets_neither_the_name_nor_the_directory_of_production() {
         site.sh("weft deploy --env-file staging.env")
     };
     fails(&staging(""), &["staging.env", "--accept other-file"]);
+    site.write("other/compose.yaml", FILE);
+    site.write("other/.env", "PASSWORD=staging\nCOMPOSE_PROJECT_NAME=shop");
+    let from_other = site.sh("weft deploy -f other/compose.yaml");
+    fails(&from_other, &["--accept other-directory"]);
     let name = "COMPOSE_PROJECT_NAME=staging";
     let is_taken = ["/opt/shop belongs to the project shop"];
     fails(&staging(name), &is_taken);
