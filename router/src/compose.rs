@@ -53,8 +53,8 @@ use waiting::Deferred;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Runs Docker Compose 2 or later with the same arguments. Before `up`, `create`, `run`, `scale` and
-`watch`, it makes each network of the project a network of the cluster. From then on, plain
+Runs Docker Compose 2.24 or later with the same arguments. Before `up`, `create`, `run`, `scale`
+and `watch`, it makes each network of the project a network of the cluster. From then on, plain
 `docker compose` keeps the project on weft on this host.
 
 A service belongs to the host that first starts it, or that `deploy.placement` selects. `up` on

@@ -199,7 +199,9 @@ impl Compose {
             return Ok(Ok(output.stdout));
         }
         if self.program == [STANDALONE] && !succeeds(&[STANDALONE, "ls", "--help"]) {
-            bail!("weft compose needs Docker Compose 2 or later, but this is version 1; {INSTALL}");
+            bail!(
+                "weft compose needs Docker Compose 2.24 or later, but this is version 1; {INSTALL}"
+            );
         }
         Ok(Err(Refused(output)))
     }
