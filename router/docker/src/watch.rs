@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use tokio::sync::Semaphore;
 use tracing::{debug, info, warn};
 use weft_host::config::DockerUse;
+use weft_host::containers::private_names::Listing;
 use weft_host::engine::presence;
 
 use super::engine::{Engine, Event, Info};
@@ -91,9 +92,10 @@ async fn removed(socket: &DriverSocket) {
 
 async fn watch_engines(driver: &Arc<Driver>) {
     loop {
+        let is_new_daemon = driver.private.listing() == Listing::Pending;
         if let Some(engine) = Engine::find().await {
             *driver.state.engine.lock().await = Some(engine.clone());
-            let ended = watch_events(driver, &engine).await;
+            let ended = watch_events(driver, &engine, is_new_daemon).await;
             *driver.state.engine.lock().await = None;
             driver.state.change(|state| {
                 state.container_warnings.clear();
@@ -108,12 +110,15 @@ async fn watch_engines(driver: &Arc<Driver>) {
 }
 
 /// Returns when the engine ends, or events may have been lost.
-async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
+async fn watch_events(driver: &Arc<Driver>, engine: &Engine, is_new_daemon: bool) -> Result<()> {
     // Subscribes first, so that no change is missed.
     let mut events = engine.events().await?;
     // Only events tell a stop from an exit, and the previous daemon may have missed or not stored one.
-    for event in events.earlier().await? {
-        driver.note_life(&event);
+    // The first events of a new engine would mislead: after a crash, it stops the containers itself.
+    if is_new_daemon {
+        for event in events.earlier().await? {
+            driver.note_life(&event);
+        }
     }
     // Containers can start from now on, and need the engine's directory.
     driver.engine_info(engine).await?;

@@ -225,7 +225,8 @@ fn ended(container: &Summary, life: Life, before: Option<&Instance>, is_server: 
         .zip(ending.time)
         .and_then(|(old, end)| known_cause(old, end));
     match known {
-        _ if life.is_stopped => Run::Stopped,
+        // An engine that has crashed stops its containers when it starts again.
+        _ if life.is_stopped && known != Some(Run::Interrupted) => Run::Stopped,
         // The engine would have started it again.
         None | Some(Run::Interrupted) if ending.always_restarts && !life.has_died => Run::Stopped,
         Some(run) if !life.has_died || run == Run::Interrupted => run,

@@ -111,6 +111,17 @@ fn end_with_the_engine_is_named_without_its_events() {
 }
 
 #[test]
+fn stop_by_an_engine_that_has_crashed_is_no_stop_on_purpose() {
+    let mut host = Host::running(true);
+    host.records = without_engine(host.records, 5);
+    let ended = [db(ServiceState::Exited(0))];
+    assert_eq!(host.after(&[], &ended), [Run::Interrupted]);
+
+    // The next daemon reads the engine's first events.
+    assert_eq!(host.after(&[Death(0), Stop], &ended), [Run::Interrupted]);
+}
+
+#[test]
 fn crash_loop_lasts_until_a_run_is_twice_as_long() {
     let mut host = Host::running(true);
     let mut container = [db(ServiceState::Running)];

@@ -190,6 +190,20 @@ fn stopped_database_crash_loop_and_wrong_port_are_named_by_all_views() {
 }
 
 #[test]
+fn crash_of_docker_is_no_stop_on_purpose() {
+    let mut shop = Shop::start("failures-crash");
+    shop.engines.on_h1.kill9();
+    shop.engines.on_h1.start();
+    for command in ["true", "weft restart"] {
+        shop.on_h1(command);
+        shop.lab().wait("db is down", 20, || {
+            let status = shop.view("status", "", None);
+            status.contains("service-down") && !status.contains("it was stopped")
+        });
+    }
+}
+
+#[test]
 fn stop_on_purpose_is_a_note_that_outlasts_the_daemon() {
     let shop = Shop::start("failures-stop");
     let notes = |text: &str| {
