@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_model::Label;
 use weft_model::compose::{ProjectState, Replica, UnreadyHosts};
 use weft_model::objects::ServiceState;
+use weft_model::placement::Layout;
 
 use crate::rows::rows_of;
 
@@ -81,6 +82,18 @@ pub fn last_good<'a>(
                 .any(|one| one.service == service && one.is_served_elsewhere);
             (!is_served).then_some((service, host))
         })
+}
+
+/// Returns the services among `ending` that another host has too. That host's replica has no
+/// endpoint while it is replaced, so the layout counts as well.
+pub fn shared_services<'a>(ending: &[&'a Replica], state: &ProjectState) -> BTreeSet<&'a String> {
+    let is_shared = |one: &Replica| {
+        let layout = state.layout.services.get(&one.service);
+        let mut sites = layout.into_iter().flat_map(Layout::listed);
+        one.is_served_elsewhere || !one.unready_on.is_empty() || sites.any(|site| !site.local)
+    };
+    let shared = ending.iter().filter(|one| is_shared(one));
+    shared.map(|one| &one.service).collect()
 }
 
 /// Takes out the replacements of these services that have never run, and whose old containers still

@@ -4,8 +4,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use weft_client::Client;
+use weft_client::{Client, ClientError};
 use weft_compose::arguments::Arguments;
+use weft_model::ErrorKind;
 use weft_model::compose::{ProjectState, Replica};
 
 use super::program::Compose;
@@ -54,16 +55,20 @@ fn restart(
     client: &Client,
     timeout: Duration,
 ) -> Result<Option<ExitCode>> {
-    let replicas = match Replicas::read(client, project, arguments, timeout) {
-        Err(error) if !is_awaited() => {
+    let prepare = || -> Result<_> {
+        let replicas = Replicas::read(client, project, arguments, timeout)?;
+        let turns = OwnTurn::to_replace(client, project, &ending(&replicas), timeout)?;
+        drain(&replicas)?;
+        Ok((replicas, turns))
+    };
+    let (replicas, _turns) = match prepare() {
+        Err(error) if !is_awaited() && !is_conflict(&error) => {
             warn_undrained(&error);
             return Ok(None);
         }
-        replicas => replicas?,
+        prepared => prepared?,
     };
 
-    let _turns = OwnTurn::to_replace(client, project, &ending(&replicas), timeout)?;
-    drain(&replicas)?;
     if let Some(code) = compose.run(&arguments.command)? {
         return Ok(Some(code));
     }
@@ -71,6 +76,11 @@ fn restart(
         replicas.await_restarted()?;
     }
     Ok(Some(ExitCode::SUCCESS))
+}
+
+/// Whether another command has kept its turn for too long.
+fn is_conflict(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(ClientError::Remote(body)) if body.kind == ErrorKind::Conflict)
 }
 
 /// Containers must also stop while the daemon has a fault.

@@ -1,12 +1,18 @@
 //! Takes turns with the commands on other hosts.
 
-use std::collections::BTreeSet;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use anyhow::Result;
 use weft_client::{Client, WRITE_TIMEOUT, routes};
+use weft_compose::replicas::shared_services;
 use weft_model::compose::{Replica, TurnRequest};
 use weft_model::objects::Turn;
+
+use super::list::project_state;
+
+/// Time after which the command says that it waits.
+const NOTE_DELAY: Duration = Duration::from_secs(3);
 
 /// This command's turn, which ends when the value is dropped.
 pub(super) struct OwnTurn<'a> {
@@ -23,7 +29,20 @@ impl<'a> OwnTurn<'a> {
             begins: true,
             limit_ms: u64::try_from(limit.as_millis()).unwrap_or(u64::MAX),
         };
-        let answer = client.post_for(limit + WRITE_TIMEOUT, &routes::COMPOSE_TURN, &request);
+        let answer = std::thread::scope(|scope| {
+            let (_waiting, end) = mpsc::channel::<()>();
+            let name = request
+                .turn
+                .service
+                .as_ref()
+                .unwrap_or(&request.turn.project);
+            scope.spawn(move || {
+                if end.recv_timeout(NOTE_DELAY) == Err(RecvTimeoutError::Timeout) {
+                    eprintln!("weft: waiting for this host's turn to change {name}");
+                }
+            });
+            client.post_for(limit + WRITE_TIMEOUT, &routes::COMPOSE_TURN, &request)
+        });
         answer.map_err(|error| client.with_remedy(error))?;
         Ok(Self { client, request })
     }
@@ -36,14 +55,16 @@ impl<'a> OwnTurn<'a> {
         ending: &[&Replica],
         limit: Duration,
     ) -> Result<Vec<Self>> {
-        let shared = ending
-            .iter()
-            .filter(|one| one.is_served_elsewhere || !one.unready_on.is_empty());
-        let services: BTreeSet<&String> = shared.map(|one| &one.service).collect();
-        let turns = services.into_iter().map(|name| Turn {
-            project: project.to_owned(),
-            service: Some(name.clone()),
-        });
+        if ending.is_empty() {
+            return Ok(Vec::new());
+        }
+        let state = project_state(client, project)?;
+        let turns = shared_services(ending, &state)
+            .into_iter()
+            .map(|name| Turn {
+                project: project.to_owned(),
+                service: Some(name.clone()),
+            });
         turns.map(|turn| Self::take(client, turn, limit)).collect()
     }
 }
