@@ -1,7 +1,7 @@
 //! Decides which version of a service a host has, and which hosts and jobs are outdated. No I/O.
 
 use weft_model::NodeName;
-use weft_model::compose::{HeldVersion, ProjectState};
+use weft_model::compose::{HeldVersion, JobQuery, ProjectState};
 use weft_model::objects::{Image, Settings, Version};
 use weft_model::placement::{Layout, Site};
 
@@ -96,6 +96,14 @@ pub fn has_old_image(job: &Image, new: &Image, twin: Option<&HeldVersion>) -> bo
         None if !new.is_shared => false,
         _ => job.created <= new.created,
     }
+}
+
+/// Whether a job with an image of its own has run with another name than the file has. This host
+/// lacks that image, so it can't compare the content. The names of built images depend on Compose's
+/// version.
+pub fn has_other_name(query: &JobQuery, used: &str) -> bool {
+    let [own, used] = [&query.image, used].map(|name| name.trim_end_matches(":latest"));
+    query.twin.is_none() && !query.wanted.is_built && own != used
 }
 
 pub fn outdated(state: &ProjectState, service: &str) -> Option<Outdated> {

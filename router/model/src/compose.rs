@@ -88,6 +88,8 @@ pub struct JobQuery {
     pub wanted: Wanted,
     /// A service here with the job's `image` or `build`, and the name of its image.
     pub twin: Option<(String, String)>,
+    /// The services here that need the job.
+    pub dependents: BTreeMap<String, Wanted>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,5 +1,6 @@
 //! Tells the daemon which versions a command starts, and which it needs of other hosts' jobs.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
@@ -47,12 +48,25 @@ impl Versions<'_> {
         all.into_keys().filter(|_| self.awaits_jobs).collect()
     }
 
+    /// Returns the services here that need a job.
+    fn dependents(&self, job: &String) -> Vec<&String> {
+        let needs_job = |name: &&String| self.model.closure([*name], &|_| false).contains(&job);
+        self.here.iter().copied().filter(needs_job).collect()
+    }
+
     /// Returns a service here that needs a job, and has the source of its image.
     fn twin_of(&self, job: &String) -> Option<&String> {
-        self.here.iter().copied().find(|name| {
-            let needed = self.model.closure([*name], &|_| false);
-            needed.contains(&job) && self.model.have_same_source(job, name)
-        })
+        let mut all = self.dependents(job).into_iter();
+        all.find(|name| self.model.have_same_source(job, name))
+    }
+
+    fn all_wanted<'n>(
+        &self,
+        names: impl IntoIterator<Item = &'n String>,
+    ) -> BTreeMap<String, Wanted> {
+        let all = names.into_iter();
+        all.filter_map(|name| Some((name.clone(), self.wanted(name)?)))
+            .collect()
     }
 
     /// Returns the services here whose images show which version a job must have.
@@ -74,6 +88,7 @@ impl Versions<'_> {
             image: self.model.image_of(job),
             wanted,
             twin: twin.map(|name| (name.clone(), self.model.image_of(name))),
+            dependents: self.all_wanted(self.dependents(job)),
         };
         Ok(self.client.post(&routes::COMPOSE_JOB, &query)?)
     }
@@ -82,10 +97,9 @@ impl Versions<'_> {
     pub(super) fn state(&self, services: &[&String]) -> Result<()> {
         let project = &self.model.name;
         let all = services.iter().copied().chain(self.jobs(services));
-        let wanted = all.filter_map(|name| Some((name.clone(), self.wanted(name)?)));
         let request = VersionsRequest {
             project: project.clone(),
-            services: wanted.collect(),
+            services: self.all_wanted(all),
             has_own_file: self.has_own_file,
         };
         // The containers run, so the command has not failed.

@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::task::JoinSet;
-use weft_compose::versions::{Comparison, has_old_image, versions};
+use weft_compose::versions::{Comparison, has_old_image, has_other_name, versions};
 use weft_core::store::Batch;
 use weft_host::engine::summary::{CONFIG_HASH_LABEL, Summary};
 use weft_host::error::ApiError;
@@ -249,16 +249,20 @@ impl Driver {
             images.is_some_and(|(job, new)| has_old_image(job, new, twin.as_ref()))
         };
 
+        let changes_dependent = query.dependents.iter().any(|(service, wanted)| {
+            let stored = self.stored_version(&query.project, service);
+            stored.is_none_or(|stored| stored.digest != wanted.digest)
+        });
+
         for site in layout.listed().into_iter().filter(|site| !site.local) {
             let is_old = match site.placement.as_ref().and_then(|one| one.version.as_ref()) {
                 Some(run) => {
                     comparison.replaces(&run.settings, rand::random())
                         || is_old_image(run.image.as_ref())
                 }
-                // Compose's names for built images depend on its version.
                 None => self.used_image(&subject, site).await?.is_some_and(|used| {
-                    (used.name != query.image && !query.wanted.is_built)
-                        || is_old_image(used.content.as_ref())
+                    is_old_image(used.content.as_ref())
+                        || (changes_dependent && has_other_name(&query, &used.name))
                 }),
             };
             if is_old {

@@ -156,45 +156,53 @@ fn hosts_that_build_their_own_images_update_with_the_job_s_host_first() {
 fn job_of_plain_compose_counts_only_with_the_image_of_the_new_code() {
     let engines = two_hosts("versions-plain");
     let file = "services:
-      migrate: { image: 'app:${TAG:-latest}', command: 'true' }
+      migrate: { image: app, command: 'true' }
+      seed: { image: 'lab${TAG:+:$TAG}', command: 'true' }
       web:
-        image: 'app:${TAG:-latest}'
+        image: app
+        environment: [TAG]
         stop_signal: KILL
-        depends_on: { migrate: { condition: service_completed_successfully } }";
+        depends_on:
+          migrate: { condition: service_completed_successfully }
+          seed: { condition: service_completed_successfully }";
     let [one, two] = &on_both(&engines, "shop", file);
     let up = |variables: &str| {
         one.run(&format!(
             "{variables} weft compose --dependency-timeout 5s up -d web"
         ))
     };
-    let migrate = |variables: &str| {
+    let run_jobs = |variables: &str| {
         copy_image(one, two);
-        two.run(&format!("{variables} docker compose up migrate"))
+        two.run(&format!("{variables} docker compose up migrate seed"))
             .ok();
     };
-    let is_kept = |variables: &str| {
+    let is_kept = |variables: &str, job: &str| {
         let web = one.run("docker compose ps -q web").ok();
         let error = up(variables).fails_with(1);
-        assert!(error.contains("migrate on h2 to run with"), "{error}");
+        assert!(
+            error.contains(&format!("{job} on h2 to run with")),
+            "{error}"
+        );
         assert_eq!(one.run("docker compose ps -q web").ok(), web);
     };
     build(one);
     copy_image(one, two);
-    two.run("weft compose up -d migrate").ok();
+    two.run("docker tag lab lab:2; weft compose up -d migrate seed")
+        .ok();
     up("").ok();
 
     build(one);
-    migrate("");
-    up("").ok();
+    run_jobs("TAG=latest");
     up("").ok();
 
     build(one);
-    is_kept("");
-    migrate("");
+    is_kept("", "migrate");
+    run_jobs("TAG=latest");
     up("").ok();
 
-    one.run("docker tag app app:2").ok();
-    is_kept("TAG=2");
-    migrate("TAG=2");
+    is_kept("TAG=2", "seed");
+    run_jobs("TAG=2");
+    // A host that is merely behind can still start its containers.
+    up("").ok();
     up("TAG=2").ok();
 }
