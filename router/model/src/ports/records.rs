@@ -28,8 +28,10 @@ impl ServiceSpec {
             return Ok(());
         }
 
-        for other in services.iter().filter(|other| other.spec.name != self.name) {
-            if let Some((proto, port)) = first_shared(&wanted, other.spec.published_spans()) {
+        for other in services {
+            if let Some((proto, port)) = first_shared(&wanted, other.spec.each_published_span())
+                && other.spec.name != self.name
+            {
                 let service = other.spec.name.clone();
                 return Err(ServiceError::PortTaken {
                     proto,

@@ -1,6 +1,7 @@
 //! Compares a file with the cluster, and orders the steps that make the cluster follow the file.
 //! The daemon checks the steps.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use weft_model::objects::{
     Binding, MAX_ADDRESSES, MulticastSpec, NameSpec, NetworkSpec, NetworkView, PolicyMode, Service,
     ServiceSpec, WhenUnready, default_network,
 };
-use weft_model::{NetworkName, command};
+use weft_model::{Label, NetworkName, command};
 
 use super::export::{addresses_by_name, service_fields};
 use super::file::{ClusterFile, Listed, Name, at};
@@ -144,11 +145,9 @@ impl Plan {
     }
 
     fn pruned_services(&mut self, wanted: &Listed<ServiceSpec>, now: &Objects) -> Vec<ServiceSpec> {
-        let absent = now
-            .services
-            .iter()
-            .filter(|old| !wanted.iter().any(|(_, spec)| spec.name == old.name));
-        self.prune(absent.cloned(), |old| format!("service {}", old.name))
+        self.prune(unlisted(wanted, now).cloned(), |old| {
+            format!("service {}", old.name)
+        })
     }
 
     fn put_services(
@@ -162,16 +161,22 @@ impl Plan {
             *old = self.release_ports(old, resulting);
         }
 
+        let present = by_name(&now.services);
         let mut steps = Vec::new();
         for (_, new) in wanted {
-            let new = &with_when_unready(new, now.service(&new.name));
-            match now.service(&new.name) {
-                Some(old) => {
-                    let new = with_binding_of(old, new);
-                    steps.extend(service_update(&self.release_ports(old, resulting), &new));
+            let old = present.get(&new.name).copied();
+            let new = with_when_unready(new, old);
+            steps.extend(match old {
+                None => Some(Step::CreateService(new)),
+                // No other service can get these ports.
+                Some(old) if old.ports == new.ports => {
+                    service_update(old, &with_binding_of(old, &new))
                 }
-                None => steps.push(Step::CreateService(new.clone())),
-            }
+                Some(old) => service_update(
+                    &self.release_ports(old, resulting),
+                    &with_binding_of(old, &new),
+                ),
+            });
         }
         self.steps.extend(steps);
     }
@@ -321,9 +326,8 @@ fn resulting_services(
     pruned: &[ServiceSpec],
     now: &Objects,
 ) -> Result<Vec<Arc<Service>>> {
-    let untouched = now.services.iter().filter(|old| {
-        !pruned.contains(old) && !wanted.iter().any(|(_, spec)| spec.name == old.name)
-    });
+    let pruned = by_name(pruned);
+    let untouched = unlisted(wanted, now).filter(|old| !pruned.contains_key(&old.name));
     let mut all: Vec<_> = untouched.map(without_address).collect();
 
     for (line, spec) in wanted {
@@ -331,6 +335,20 @@ fn resulting_services(
         all.push(without_address(spec));
     }
     Ok(all)
+}
+
+fn by_name(services: &[ServiceSpec]) -> BTreeMap<&Label, &ServiceSpec> {
+    services.iter().map(|spec| (&spec.name, spec)).collect()
+}
+
+/// Returns the services that the file lacks.
+fn unlisted<'a>(
+    wanted: &'a Listed<ServiceSpec>,
+    now: &'a Objects,
+) -> impl Iterator<Item = &'a ServiceSpec> {
+    let listed: BTreeSet<&Label> = wanted.iter().map(|(_, spec)| &spec.name).collect();
+    let all = now.services.iter();
+    all.filter(move |old| !listed.contains(&old.name))
 }
 
 fn without_address(spec: &ServiceSpec) -> Arc<Service> {

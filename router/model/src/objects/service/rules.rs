@@ -169,16 +169,18 @@ impl ServiceSpec {
 
     /// Host ports that are forwarded to it, regardless of the address.
     pub fn published_spans(&self) -> Vec<Span> {
-        let mut spans = Vec::new();
-        for port in &self.ports {
-            for publish in &port.publish {
-                spans.push(Span::new(port.proto, publish.port, port.count));
-            }
-        }
-
+        let mut spans: Vec<Span> = self.each_published_span().collect();
         spans.sort();
         spans.dedup();
         spans
+    }
+
+    /// The same in no order, and once for each address.
+    pub(crate) fn each_published_span(&self) -> impl Iterator<Item = Span> + '_ {
+        self.ports.iter().flat_map(|port| {
+            let places = port.publish.iter();
+            places.map(|place| Span::new(port.proto, place.port, port.count))
+        })
     }
 
     /// Returns the `when_unready` after this update of `old`. Unless the user states one, a service
