@@ -10,7 +10,7 @@ const SMOOTHING: Duration = Duration::from_secs(2);
 /// Bytes per second that fill no link between servers.
 pub(super) const LIGHT: u64 = 32_000;
 /// Delay that shows a queue, besides a tenth of the round trip. It is CoDel's target (RFC 8289).
-const QUEUE: Duration = Duration::from_millis(5);
+pub(super) const QUEUE: Duration = Duration::from_millis(5);
 /// A shorter delay, which BBR reaches each time that it tests the path's rate.
 const SHORT_QUEUE: Duration = Duration::from_millis(2);
 /// How long a delay must persist. A busy host delays all probes of one round together.

@@ -1,12 +1,16 @@
-//! The smoothed round-trip time of a path.
+//! The smoothed and the shortest round-trip time of a path.
 
 use std::time::Duration;
+
+use weft_model::Now;
 
 /// Longest time that an answer may take before it is late.
 const MAX_SLACK: Duration = Duration::from_secs(8);
 /// Samples in a row that differ from the estimate by more than a factor of two, after which the
 /// estimate starts again. Smoothing would remember one pause of a peer for dozens of samples.
 const MAX_OUTLIERS: u32 = 3;
+/// Fewest samples in a group of [`Shortest`].
+const GROUP_SIZE: u32 = 3;
 
 /// Estimator of RFC 6298 §2. Without its minimum of 1 s, because it times no retransmissions.
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,6 +60,33 @@ impl Rtt {
         self.smoothed
             .map_or(Duration::ZERO, |(srtt, var)| srtt + var * 4)
             .min(MAX_SLACK)
+    }
+}
+
+/// The shortest round trip of the current and the previous group of samples.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Shortest {
+    groups: [Option<Duration>; 2],
+    start: Now,
+    count: u32,
+}
+
+impl Shortest {
+    /// A group lasts at least for `group_time`.
+    pub(super) fn sample(&mut self, now: Now, rtt: Duration, group_time: Duration) {
+        if self.count >= GROUP_SIZE && now.since(self.start) >= group_time {
+            *self = Self {
+                groups: [None, self.groups[0]],
+                start: now,
+                count: 0,
+            };
+        }
+        self.groups[0] = Some(self.groups[0].map_or(rtt, |shortest| shortest.min(rtt)));
+        self.count = self.count.saturating_add(1);
+    }
+
+    pub(super) fn rtt(&self) -> Option<Duration> {
+        self.groups.into_iter().flatten().min()
     }
 }
 

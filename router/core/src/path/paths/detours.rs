@@ -16,7 +16,7 @@ use super::known::{Known, Origin};
 use super::review::Regrets;
 use super::{Activity, MAX_RELAYS, Paths, SAMPLES};
 use crate::crypto::Random;
-use crate::path::load::{Load, Rate};
+use crate::path::load::{Load, QUEUE, Rate};
 use crate::path::probation::{self, Probation, Step};
 use crate::path::repair::{Conditions, Evidence};
 use crate::path::suspicion::Suspicion;
@@ -120,11 +120,11 @@ impl Paths {
             .is_some_and(|known| known.capacity.load == Load::Queued)
     }
 
-    /// Time that the current path's round trip has beyond its shortest one ever.
+    /// Time that the current path's round trips spend in queues.
     pub(crate) fn delay(&self) -> Duration {
         let delay = self
             .in_use()
-            .and_then(|known| known.rtt.smoothed()?.checked_sub(known.minimum));
+            .and_then(|known| Some(known.queued_part(known.rtt.smoothed()?)));
         delay.unwrap_or_default()
     }
 
@@ -218,7 +218,7 @@ impl Paths {
 
         let is_loaded = self.update_load(now);
         // A queue before all paths does not explain a loss on one of them.
-        let is_shared = self.is_queued() && permit.uplink_delay * 2 > self.delay();
+        let is_shared = self.is_queued() && permit.uplink_delay > QUEUE.max(self.delay() / 2);
         let is_full = is_loaded && !is_shared;
         let is_slow = !self.grace.is_zero() || self.slack() > SLUGGISH;
         let may_judge = activity.busy && !activity.silent && !is_slow;

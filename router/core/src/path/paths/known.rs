@@ -6,14 +6,13 @@ use crate::path::history::History;
 use crate::path::load::{Capacity, Load};
 use crate::path::mtu::Mtu;
 use crate::path::probation::Probation;
-use crate::path::rtt::Rtt;
+use crate::path::rtt::{Rtt, Shortest};
 use weft_model::Now;
 use weft_model::path::{Drawback, Path};
 
 /// How long an answer proves that a path works.
 const PROOF: Duration = Duration::from_secs(5);
-/// Fewest round trips per group, and its shortest time. The current and the previous group count.
-const GROUP_SIZE: u32 = 3;
+/// Shortest time of a group of round trips.
 const GROUP_TIME: Duration = Duration::from_secs(12);
 /// The same under load. A delay that never shrinks in this time belongs to the route.
 const QUEUED_GROUP_TIME: Duration = Duration::from_secs(60);
@@ -46,11 +45,10 @@ pub(super) struct Known {
     pub(super) path: Path,
     pub(super) origin: Origin,
     pub(super) rtt: Rtt,
-    /// Shortest round trips of the current and the previous group. Longer ones say more about the
-    /// load of the hosts than about the path.
-    pub(super) shortest: [Option<Duration>; 2],
-    group_start: Now,
-    samples_before_group: u32,
+    /// Longer round trips say more about the load of the hosts than about the path.
+    shortest: Shortest,
+    /// The same over minutes, so that it outlasts another link's queue, but not a change of route.
+    baseline: Shortest,
     pub(super) latest: Duration,
     /// Loss in percent in the last trial, if that found no better path.
     pub(super) shared_loss: Option<u8>,
@@ -83,7 +81,8 @@ impl Known {
             path,
             origin,
             rtt: Rtt::default(),
-            shortest: [None; 2],
+            shortest: Shortest::default(),
+            baseline: Shortest::default(),
             minimum: Duration::MAX,
             samples: 0,
             proven: None,
@@ -91,8 +90,6 @@ impl Known {
             missed: 0,
             history: History::default(),
             mtu: super::super::initial_mtu(path),
-            group_start: Now::default(),
-            samples_before_group: 0,
             latest: Duration::MAX,
             shared_loss: None,
             drawback: None,
@@ -158,15 +155,8 @@ impl Known {
             Load::Queued => QUEUED_GROUP_TIME,
             Load::AtLimit => Duration::MAX,
         };
-        if self.samples - self.samples_before_group >= GROUP_SIZE
-            && now.since(self.group_start) >= time
-        {
-            self.shortest = [None, self.shortest[0]];
-            self.group_start = now;
-            self.samples_before_group = self.samples;
-        }
-        let current = &mut self.shortest[0];
-        *current = Some(current.map_or(rtt, |shortest| shortest.min(rtt)));
+        self.shortest.sample(now, rtt, time);
+        self.baseline.sample(now, rtt, QUEUED_GROUP_TIME * 2);
         self.samples = self.samples.saturating_add(1);
 
         self.latest = rtt;
@@ -175,7 +165,12 @@ impl Known {
     }
 
     pub(super) fn shortest(&self) -> Option<Duration> {
-        self.shortest.iter().flatten().min().copied()
+        self.shortest.rtt()
+    }
+
+    /// Time that a round trip has spent in queues.
+    pub(super) fn queued_part(&self, rtt: Duration) -> Duration {
+        rtt.saturating_sub(self.baseline.rtt().unwrap_or(rtt))
     }
 
     /// Whether it is faster than `other`, by more than chance and by enough to be worth a change.

@@ -124,7 +124,7 @@ impl Paths {
             left.estimate.rtt = avoided.latest;
             // A policer has no queue: it shows as loss, at less than the earlier rate.
             let is_policed = loss > POLICED && (LIGHT..left.estimate.carried).contains(&rate);
-            let is_shared = avoided.latest.saturating_sub(avoided.minimum) * 2 > self.delay();
+            let is_shared = avoided.queued_part(avoided.latest) * 2 > self.delay();
             let queue_would_follow =
                 left.estimate.ceiling.is_some() || rate / 2 > left.estimate.carried;
             let estimate = Estimate {
