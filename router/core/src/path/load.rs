@@ -24,6 +24,11 @@ const MAX_LOST: u32 = 3;
 /// How long a limit is believed.
 const LIMIT_LASTS: Duration = Duration::from_secs(3600);
 
+/// `base` is the round trip of the empty path.
+pub(super) fn shows_queue(rtt: Duration, base: Duration) -> bool {
+    rtt > base + base / 10 + QUEUE
+}
+
 /// Smoothed traffic, in bytes per second.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Rate {
@@ -114,8 +119,7 @@ impl Capacity {
         if rtt > base + base / 10 + SHORT_QUEUE {
             self.last_delay = Some(now);
         }
-        let is_delayed = rtt > base + base / 10 + QUEUE;
-        self.delayed_since = is_delayed.then(|| self.delayed_since.unwrap_or(now));
+        self.delayed_since = shows_queue(rtt, base).then(|| self.delayed_since.unwrap_or(now));
         if self
             .delayed_since
             .is_some_and(|at| now.since(at) >= STANDING)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Paths;
 use super::known::Known;
-use crate::path::load::{LIGHT, Load};
+use crate::path::load::{LIGHT, Load, shows_queue};
 use crate::path::outlook::{Estimate, Verdict, compare};
 use crate::path::probation::Left;
 use weft_model::path::{Drawback, Path};
@@ -102,7 +102,14 @@ impl Paths {
         if let Some(detour) = self.current {
             self.detours.regrets.add(now, detour, drawback);
         }
-        if let Some(known) = self.find(avoided) {
+        let Some(known) = self.find(avoided) else {
+            return;
+        };
+        // A queue that has left with the traffic was the traffic's own, and so was the loss.
+        let left = known.probation.as_ref().and_then(|one| one.left);
+        if left.is_some_and(|left| shows_queue(left.estimate.rtt, known.latest)) {
+            known.pardon(now);
+        } else {
             known.probation = None;
         }
     }
