@@ -64,7 +64,7 @@ const DOUBT: Duration = Duration::from_millis(200);
 /// Unanswered probes in a row after which a path counts as broken in this direction, although
 /// packets of the peer arrive.
 const ONE_WAY: u32 = 4;
-/// The same on a path that loses single probes.
+/// The same on a path that loses single probes, and on a detour.
 const ONE_WAY_IF_LOSING: u32 = 10;
 /// Time that these probes must span, besides the round-trip time.
 const ONE_WAY_AFTER: Duration = Duration::from_millis(350);
@@ -410,13 +410,18 @@ impl Paths {
     /// it.
     pub(crate) fn is_one_way(&self) -> bool {
         self.in_use().is_some_and(|known| {
-            let limit = if known.is_losing() {
+            let limit = if self.tolerates_loss() {
                 ONE_WAY_IF_LOSING
             } else {
                 ONE_WAY
             };
             known.missed >= limit && known.history.unanswered_for() >= ONE_WAY_AFTER + self.slack()
         })
+    }
+
+    /// A few lost probes are no reason to leave a lossy path, nor to return to an avoided one.
+    fn tolerates_loss(&self) -> bool {
+        self.in_use().is_some_and(Known::is_losing) || self.is_detour()
     }
 
     /// Whether the current path answered within the last `time`.
@@ -634,9 +639,9 @@ impl Paths {
     fn decide(&self, now: Now, activity: Activity) -> Option<(Path, Reason)> {
         let current = self.in_use()?;
         let slack = self.slack() + DOUBT;
-        // One lost probe is no reason to leave a lossy path. Under traffic, further ones follow.
+        // Under traffic, further probes follow a lost one.
         let is_doubtful = self.unconfirmed.is_some_and(|at| now.since(at) >= slack)
-            && !(activity.busy && current.is_losing());
+            && !(activity.busy && self.tolerates_loss());
         // After an outage any path may answer first. Without traffic, the current one gets time.
         let is_urgent = activity.silent && activity.busy;
 
