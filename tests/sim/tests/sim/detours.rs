@@ -583,16 +583,32 @@ fn the_probes_end_with_the_traffic() {
 
 #[test]
 #[ignore = "takes minutes"]
-fn many_networks() {
+fn loss_is_avoided_in_many_networks() {
     loss_is_avoided(100);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn best_path_is_found_in_many_networks() {
     (15..200).for_each(best_path_is_found);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn no_detour_stays_worse_in_many_networks() {
     (12..200).for_each(no_detour_stays_worse);
 }
 
 #[test]
 #[ignore = "takes minutes"]
-fn many_hours() {
-    for hours in [steady_links, equally_bad_links, full_links, flapping_links] {
+fn many_hours_on_full_links() {
+    (1..7).for_each(full_links);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn many_hours_on_lossy_links() {
+    for hours in [steady_links, equally_bad_links, flapping_links] {
         (1..7).for_each(hours);
     }
 }
