@@ -164,7 +164,7 @@ fn own_host_serves_published_ports_and_mode_host_stays_there() {
     assert_eq!(two.finds_at("ui", "host.docker.internal", 5000), "");
     let command = hint
         .lines()
-        .find_map(|line| line.split_once("after: "))
+        .find_map(|line| line.split_once("on this host, run: "))
         .unwrap()
         .1;
     two.run(command).ok();

@@ -92,7 +92,7 @@ fn broken_update_never_reaches_the_second_host() {
         assert_eq!(id(), before);
     }
     let by_hand = h2.sh("cd /srv/shop; weft compose --dependency-timeout 2s up -d");
-    fails(&by_hand, "update h1 first");
+    fails(&by_hand, "Update h1 first");
     assert_eq!(id(), before);
 
     up(&laptop, &[&h2, &h1], "BEFORE=true").ok();
