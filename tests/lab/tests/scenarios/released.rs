@@ -2,6 +2,7 @@
 //! and plugins of one version with the daemon of the other, and hosts that are upgraded and
 //! downgraded under load.
 
+mod applications;
 mod compose;
 mod firewalls;
 mod levels;
