@@ -171,6 +171,12 @@ pub fn moment(secs: u64) -> impl fmt::Display {
 }
 
 impl ContainerHealth {
+    pub(crate) const NO_ENGINE: &str = "Docker does not answer there";
+
+    pub fn lacks_engine(&self) -> bool {
+        self.cause == Self::NO_ENGINE
+    }
+
     /// Returns a text such as `shop-db-1 on h1`.
     pub fn place(&self) -> String {
         match self.name.as_str() {

@@ -73,6 +73,7 @@ pub(super) fn advice(service: &ServiceHealth) -> Option<String> {
         (ContainerState::Lost, _) => Some(format!(
             "Start the host {host}. If it already runs, check weft there: weft status"
         )),
+        _ if worst.lacks_engine() => on_host("To check Docker", command!("docker info")),
         (ContainerState::Unknown, _) => None,
         (ContainerState::Removed, Some((_, name))) if has_neighbours => Some(format!(
             "To create the container, run in the project's directory on {host}: {}. To do without \

@@ -19,7 +19,7 @@ pub type Ailments = BTreeMap<EndpointId, HealthState>;
 fn of_run(run: Run) -> (ContainerState, String) {
     use ContainerState as State;
     let (state, cause) = match run {
-        Run::Unknown => (State::Unknown, "Docker does not answer there"),
+        Run::Unknown => (State::Unknown, ContainerHealth::NO_ENGINE),
         Run::Missing => (State::Removed, "it was not created"),
         Run::Removed => (State::Removed, "it was removed"),
         Run::Created => (State::Starting, "it was created, but not started"),
