@@ -8,7 +8,7 @@ use std::mem::discriminant;
 use std::net::Ipv4Addr;
 
 use weft_compose::health::run_of;
-use weft_host::engine::summary::{SHORT_ID, Summary};
+use weft_host::engine::summary::{Ending, SHORT_ID, Summary};
 use weft_model::objects::{Instance, Run, ServiceState};
 
 use crate::replicas::KILL_MARGIN;
@@ -209,9 +209,12 @@ fn ends_with_engine(end: u64, engine_end: u64) -> bool {
     end.abs_diff(engine_end) < SHUTDOWN_SECS
 }
 
-/// Returns the cause that a container's record has for its end at this time.
-fn known_cause(record: &Instance, end: u64) -> Option<Run> {
+/// Returns the cause that a container's record has for its present end.
+fn known_cause(record: &Instance, ending: &Ending) -> Option<Run> {
+    let end = ending.time?;
     match record.run {
+        // It ended before the engine, which would have started it again.
+        Run::Unknown if ending.always_restarts && end <= record.since => Some(Run::Stopped),
         Run::Unknown => ends_with_engine(end, record.since).then_some(Run::Interrupted),
         run => (!run.may_run() && record.since == end).then_some(run),
     }
@@ -221,15 +224,14 @@ fn known_cause(record: &Instance, end: u64) -> Option<Run> {
 fn ended(container: &Summary, life: Life, before: Option<&Instance>, is_server: bool) -> Run {
     let ending = &container.ending;
     let status = container.exit_code;
-    let known = before
-        .zip(ending.time)
-        .and_then(|(old, end)| known_cause(old, end));
-    match known {
-        // An engine that has crashed stops its containers when it starts again.
-        _ if life.is_stopped && known != Some(Run::Interrupted) => Run::Stopped,
+    // An engine that has crashed stops its containers when it starts again, and leaves them so.
+    let had_engine = before.is_none_or(|old| old.run != Run::Unknown);
+    match before.and_then(|old| known_cause(old, ending)) {
+        Some(Run::Interrupted) => Run::Interrupted,
+        _ if life.is_stopped => Run::Stopped,
+        Some(run) if !life.has_died => run,
         // The engine would have started it again.
-        None | Some(Run::Interrupted) if ending.always_restarts && !life.has_died => Run::Stopped,
-        Some(run) if !life.has_died || run == Run::Interrupted => run,
+        None if ending.always_restarts && had_engine && !life.has_died => Run::Stopped,
         _ if ending.lacked_memory && status != 0 => Run::OutOfMemory,
         _ if before.is_none() && !life.has_died && STOPPED.contains(&status) => Run::Stopped,
         // Without the event, it may have ended with its host.
@@ -244,7 +246,7 @@ pub(super) fn without_engine(mut records: Vec<Instance>, now: u64) -> Vec<Instan
     for one in &mut records {
         match one.run {
             Run::Unknown => {}
-            Run::Stopped if ends_with_engine(one.since, now) => one.run = Run::Interrupted,
+            Run::Stopped if ends_with_engine(one.since, now) => one.run = Run::Unknown,
             run if run.may_run() => (one.run, one.since) = (Run::Unknown, now),
             _ => {}
         }

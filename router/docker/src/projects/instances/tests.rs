@@ -112,13 +112,22 @@ fn end_with_the_engine_is_named_without_its_events() {
 
 #[test]
 fn stop_by_an_engine_that_has_crashed_is_no_stop_on_purpose() {
-    let mut host = Host::running(true);
-    host.records = without_engine(host.records, 5);
-    let ended = [db(ServiceState::Exited(0))];
-    assert_eq!(host.after(&[], &ended), [Run::Interrupted]);
+    for always_restarts in [false, true] {
+        for (restart, run) in [(7, Run::Interrupted), (600, Run::Exited(143))] {
+            let mut host = Host::running(true);
+            host.records = without_engine(host.records, 5);
+            let mut ended = [db(ServiceState::Exited(143))];
+            ended[0].ending.time = Some(restart);
+            ended[0].ending.always_restarts = always_restarts;
+            assert_eq!(host.after(&[], &ended), [run]);
+            assert_eq!(host.after(&[], &ended), [run]);
 
-    // The next daemon reads the engine's first events.
-    assert_eq!(host.after(&[Death(0), Stop], &ended), [Run::Interrupted]);
+            // The next daemon reads the engine's first events.
+            if run == Run::Interrupted {
+                assert_eq!(host.after(&[Death(143), Stop], &ended), [run]);
+            }
+        }
+    }
 }
 
 #[test]

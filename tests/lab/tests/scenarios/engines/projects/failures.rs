@@ -192,7 +192,12 @@ fn stopped_database_crash_loop_and_wrong_port_are_named_by_all_views() {
 #[test]
 fn crash_of_docker_is_no_stop_on_purpose() {
     let mut shop = Shop::start("failures-crash");
+    shop.on_h1("docker update --restart unless-stopped shop-web-1");
     shop.engines.on_h1.kill9();
+    shop.lab().wait("Docker is missed", 20, || {
+        shop.view("status", "", None)
+            .contains("run on h1: docker info")
+    });
     shop.engines.on_h1.start();
     for command in ["true", "weft restart"] {
         shop.on_h1(command);
