@@ -298,7 +298,7 @@ pub(super) fn in_words(view: &View, endpoint: &Endpoint) -> String {
             format!(
                 "{} {} at {ip}, on {host}, in network {}",
                 endpoint.noun(),
-                endpoint.called(),
+                view.first_of(endpoint).unwrap_or(endpoint).called(),
                 endpoint.network
             )
         }
@@ -312,7 +312,10 @@ pub(super) fn place(view: &View, endpoint: &Endpoint) -> String {
     match endpoint.role() {
         Role::Host => host.to_string(),
         Role::Container | Role::Outside(_) | Role::Lan(_) | Role::Device(_) => {
-            format!("{} on {host}", endpoint.called())
+            format!(
+                "{} on {host}",
+                view.first_of(endpoint).unwrap_or(endpoint).called()
+            )
         }
     }
 }
