@@ -337,7 +337,10 @@ fn link(peer: &PeerView) -> Option<LinkRow> {
         .filter(|_| peer.repair == RepairState::On);
     Some(LinkRow {
         loss_percent: percent(loss.lost_ppm),
-        remaining_loss_percent: percent(remaining.unwrap_or(loss.lost_ppm)),
+        // It counts only data, so chance can make it the larger figure.
+        remaining_loss_percent: percent(
+            remaining.map_or(loss.lost_ppm, |ppm| ppm.min(loss.lost_ppm)),
+        ),
         repair: peer.repair,
         repair_why: peer.repair.to_string(),
     })

@@ -64,7 +64,7 @@ impl fmt::Display for RepairState {
             Self::Bursts => "weft can't repair it, because many packets in a row are lost",
             Self::Congested => "weft does not repair it, because the round trip or the loss has grown, as on a full link",
             Self::NoGain => "weft does not repair it, because this traffic would not get faster",
-            Self::Ineffective => "weft has paused the repair, because it did not help",
+            Self::Ineffective => "weft has paused the repair, because it did not help; it tries again within 15 minutes",
         })
     }
 }
