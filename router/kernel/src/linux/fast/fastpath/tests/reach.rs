@@ -1,5 +1,6 @@
 //! The programs of two hosts together redirect exactly the packets between containers of one
-//! network that [`reach`] allows, except those that a policy may refuse or record.
+//! network that [`reach`] allows, except those that a policy may refuse or record, and those
+//! of spare containers.
 
 #[path = "../../../../../tests/kernel/reach/views.rs"]
 mod views;
@@ -111,7 +112,7 @@ proptest! {
                     let decision = reach(&view, from.ip.into(), to.ip.into(), traffic);
                     let expected = match policy_within(&view, [from.ip, to.ip]) {
                         None => false,
-                        _ if to.kind == EndpointKind::Host => false,
+                        _ if to.kind == EndpointKind::Host || from.is_spare || to.is_spare => false,
                         Some(PolicyMode::Off) => true,
                         _ if proto != 6 => false,
                         Some(PolicyMode::Watch) => true,
@@ -123,7 +124,7 @@ proptest! {
                         }
                     };
                     prop_assert_eq!(taken, expected, "{} -> {}: {:?}", from.ip, to.ip, decision);
-                    let is_within = matches!(decision, Ok(Open::SameNetwork { .. }));
+                    let is_within = matches!(decision, Ok(Open::SameNetwork { .. })) && !from.is_spare;
                     prop_assert!(!is_within || proto != 6 || taken, "{} -> {}", from.ip, to.ip);
                 }
             }
