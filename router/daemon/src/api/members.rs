@@ -99,12 +99,7 @@ impl Daemon {
             }
             Question::Status { skip } => {
                 let _slot = SLOTS.acquire().await?;
-                let own = self.status().await.map_err(|error| error.0)?;
-                Ok(weft_inspect::hosts::for_member(
-                    own.version,
-                    own.warning_details,
-                    skip,
-                ))
+                self.status_for_member(skip).await
             }
             Question::Map { after } => {
                 let items = self.flows().map_for_member(after).await;
@@ -120,5 +115,14 @@ impl Daemon {
                 Ok(serde_json::to_vec(&readers)?)
             }
         }
+    }
+
+    async fn status_for_member(&self, skip: usize) -> anyhow::Result<Vec<u8>> {
+        let own = self.status().await.map_err(|error| error.0)?;
+        Ok(weft_inspect::hosts::for_member(
+            own.version,
+            own.warning_details,
+            skip,
+        ))
     }
 }
