@@ -8,7 +8,7 @@ use std::mem::discriminant;
 use std::net::Ipv4Addr;
 
 use weft_compose::health::run_of;
-use weft_host::engine::summary::{Ending, SHORT_ID, Summary};
+use weft_host::engine::summary::{SHORT_ID, Summary};
 use weft_model::objects::{Instance, Run, ServiceState};
 
 use crate::replicas::KILL_MARGIN;
@@ -210,11 +210,15 @@ fn ends_with_engine(end: u64, engine_end: u64) -> bool {
 }
 
 /// Returns the cause that a container's record has for its present end.
-fn known_cause(record: &Instance, ending: &Ending) -> Option<Run> {
+fn known_cause(record: &Instance, container: &Summary) -> Option<Run> {
+    let ending = &container.ending;
     let end = ending.time?;
+    let may_be_stop = container.exit_code == 0 || STOPPED.contains(&container.exit_code);
     match record.run {
         // It ended before the engine, which would have started it again.
         Run::Unknown if ending.always_restarts && end <= record.since => Some(Run::Stopped),
+        // An engine that has crashed stops its containers when it starts again, however late.
+        Run::Unknown if may_be_stop && end > record.since => Some(Run::Interrupted),
         Run::Unknown => ends_with_engine(end, record.since).then_some(Run::Interrupted),
         run => (!run.may_run() && record.since == end).then_some(run),
     }
@@ -224,9 +228,8 @@ fn known_cause(record: &Instance, ending: &Ending) -> Option<Run> {
 fn ended(container: &Summary, life: Life, before: Option<&Instance>, is_server: bool) -> Run {
     let ending = &container.ending;
     let status = container.exit_code;
-    // An engine that has crashed stops its containers when it starts again, and leaves them so.
     let had_engine = before.is_none_or(|old| old.run != Run::Unknown);
-    match before.and_then(|old| known_cause(old, ending)) {
+    match before.and_then(|old| known_cause(old, container)) {
         Some(Run::Interrupted) => Run::Interrupted,
         _ if life.is_stopped => Run::Stopped,
         Some(run) if !life.has_died => run,

@@ -113,10 +113,14 @@ fn end_with_the_engine_is_named_without_its_events() {
 #[test]
 fn stop_by_an_engine_that_has_crashed_is_no_stop_on_purpose() {
     for always_restarts in [false, true] {
-        for (restart, run) in [(7, Run::Interrupted), (600, Run::Exited(143))] {
+        for (restart, status, run) in [
+            (7, 1, Run::Interrupted),
+            (600, 143, Run::Interrupted),
+            (600, 3, Run::Exited(3)),
+        ] {
             let mut host = Host::running(true);
             host.records = without_engine(host.records, 5);
-            let mut ended = [db(ServiceState::Exited(143))];
+            let mut ended = [db(ServiceState::Exited(status))];
             ended[0].ending.time = Some(restart);
             ended[0].ending.always_restarts = always_restarts;
             assert_eq!(host.after(&[], &ended), [run]);
@@ -124,7 +128,7 @@ fn stop_by_an_engine_that_has_crashed_is_no_stop_on_purpose() {
 
             // The next daemon reads the engine's first events.
             if run == Run::Interrupted {
-                assert_eq!(host.after(&[Death(143), Stop], &ended), [run]);
+                assert_eq!(host.after(&[Death(status), Stop], &ended), [run]);
             }
         }
     }
