@@ -160,6 +160,18 @@ fn every_host_says_whose_clock_is_wrong_until_it_is_right() {
 }
 
 #[test]
+fn clock_of_a_host_that_is_removed_while_it_runs_counts_no_more() {
+    let mut cluster = Cluster::settled(1, 3).expect("they join and agree");
+    cluster.world.act(Action::Clock(2, -DAY));
+    cluster.world.run_for(Duration::from_secs(10));
+    assert!(reported(&mut cluster).iter().all(|all| all.len() == 1));
+    let node = "host-2".to_owned();
+    done(&mut cluster, 0, Command::RemoveNode { node, force: true });
+    cluster.world.run_for(Duration::from_secs(10));
+    assert_eq!(reported(&mut cluster)[..2], [vec![], vec![]]);
+}
+
+#[test]
 fn two_hosts_blame_each_other_s_clock_unless_one_was_never_set() {
     let mut cluster = Cluster::settled(2, 2).expect("they join and agree");
     let both = ids(&cluster);

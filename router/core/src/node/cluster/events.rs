@@ -203,7 +203,7 @@ impl Cluster {
     }
 
     /// Forgets a peer that sends no more digests, and its clock.
-    fn stop_sync(&mut self, now: Now, peer: &NodeId) {
+    pub(super) fn stop_sync(&mut self, now: Now, peer: &NodeId) {
         self.sync.on_peer_down(peer);
         self.clocks.forget(now, peer);
     }

@@ -682,7 +682,7 @@ impl Cluster {
 
         for id in strangers {
             self.peers.forget(now, id);
-            self.sync.on_peer_down(&id);
+            self.stop_sync(now, &id);
         }
     }
 
