@@ -431,6 +431,13 @@ impl Catalog {
         self.update_extent(writer, |log| log.extend(from, upto, end))
     }
 
+    /// Sequence up to which a removal by this node leaves the writer's records valid. If an earlier
+    /// removal has turned out to be void, the records that it has left valid stay so.
+    pub(crate) fn last_to_keep(&self, writer: &NodeId) -> u64 {
+        let log = self.logs.get(writer);
+        log.map_or(0, |log| log.complete.max(log.doubted.min(log.top)))
+    }
+
     /// Runs `update`, which may change only how much of a log is known, and returns that change to
     /// be written.
     fn update_extent(&mut self, writer: &NodeId, update: impl FnOnce(&mut Log)) -> Batch {
@@ -485,7 +492,11 @@ impl Catalog {
                 Status::Unknown => (0, Rights(0)),
             };
             self.update_rights(&writer, rights);
+            let may_lack_grants = self.logs[&writer].may_lack_grants(last);
             self.cut(&writer, last, rights, &mut batch);
+            if may_lack_grants {
+                batch.append(self.update_extent(&writer, Log::doubt));
+            }
             self.drop_unlisted(&writer, roster, &mut batch);
         }
         batch

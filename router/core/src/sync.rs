@@ -409,7 +409,9 @@ impl Sync {
                 let revision = stores.catalog.revision();
                 let updates = self.take_records(now, from, &records, stores, &mut batch, out);
                 if let Some(updates) = updates {
-                    batch.append(stores.catalog.extend(&writer, start, upto, stores.roster));
+                    if self.is_credible(&from, &writer, upto, stores.roster) {
+                        batch.append(stores.catalog.extend(&writer, start, upto, stores.roster));
+                    }
                     if !updates.is_empty() && !self.has_other_source(now, from) {
                         self.fetched_at = now;
                         self.set_source(now, from, stores.roster);

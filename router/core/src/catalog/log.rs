@@ -28,6 +28,8 @@ pub(super) struct Entry {
     pub(super) since: u64,
     /// The record must not be swept before all members have this revision.
     pub(super) needed_until: u64,
+    /// The slot had an earlier record.
+    has_replaced: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -49,6 +51,8 @@ pub(super) struct Log {
     /// The writer has no right to publish.
     pub(super) is_mute: bool,
     pub(super) retention: Retention,
+    /// Highest value of `complete` that [`Self::doubt`] has discarded.
+    pub(super) doubted: u64,
     /// Number of tombstones that a checkpoint would void.
     pub(super) tombstones: usize,
     /// Number of the other tombstones.
@@ -165,6 +169,7 @@ impl Log {
                 record,
                 since,
                 needed_until: 0,
+                has_replaced: replaced.is_some(),
             },
         );
 
@@ -205,6 +210,24 @@ impl Log {
     pub(super) fn cut(&mut self, last: u64) {
         self.complete = self.complete.min(last);
         self.top = self.top.min(last);
+    }
+
+    /// Whether `complete` may cover a missing grant if the writer's records after `last` are void. One
+    /// of these may have replaced the grant: here, or at the peer that has sent the start of the log.
+    pub(super) fn may_lack_grants(&self, last: u64) -> bool {
+        let hides_grant = |record: &Record| match record.kind() {
+            Kind::GRANT | Kind::CHECKPOINT if record.sequence() <= self.complete => true,
+            Kind::GRANT => self.slots[&slot_of(record)].has_replaced,
+            _ => false,
+        };
+        self.complete < last || self.after(last).any(hides_grant)
+    }
+
+    /// Discards all claims that no record is missing.
+    pub(super) fn doubt(&mut self) {
+        self.doubted = self.doubted.max(self.complete);
+        self.complete = 0;
+        self.extend_complete();
     }
 
     /// Shortens the log to its last record, because a longer one can't be proven to others. Returns

@@ -57,6 +57,13 @@ pub(crate) fn catalog(n: u8, roster: &Roster) -> Catalog {
     Catalog::new(identity(n).id(), roster.cluster(), plan, Generation(1))
 }
 
+/// Writes an own record again, as a node does before a checkpoint.
+pub(crate) fn written_again(catalog: &mut Catalog, record: &Record, me: &Identity) -> Written {
+    let mut written = Written::default();
+    catalog.rewrite(record, me, NOON, &mut written).unwrap();
+    written
+}
+
 /// The catalogs of two members.
 struct Pair {
     roster: Roster,

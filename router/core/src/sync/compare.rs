@@ -10,7 +10,7 @@ use super::peer::{Differing, Job, MAX_JOBS};
 use super::take::send_forks;
 use super::{Answer, Stores, Sync, SyncEvent, digest, send, send_wants};
 use crate::catalog::{SHARED, WriterState};
-use crate::roster::{Head, KnownForks};
+use crate::roster::{Head, KnownForks, Roster};
 use weft_model::{NodeId, Now};
 
 /// Up to this many writers, all states are sent at once. With more, only the parts that differ.
@@ -42,6 +42,9 @@ impl Sync {
         }
         if !differs.roster {
             self.on_roster_shown(now, from, &[], stores.roster);
+            if let Some(peer) = self.peers.get_mut(&from) {
+                peer.agreed_roster = Some(stores.roster.revision());
+            }
         }
 
         if !differs.roster && !differs.catalog {
@@ -57,6 +60,22 @@ impl Sync {
         } else {
             self.send_summary(now, from, differs, stores, out);
         }
+    }
+
+    /// Whether a peer's claim counts that it has sent a writer's log up to this sequence. A peer that
+    /// does not know of the writer's removal leaves out the records that void ones have replaced. A
+    /// claim that ends with the removal counts at once, or a join would fetch all old logs twice.
+    pub(super) fn is_credible(
+        &self,
+        peer: &NodeId,
+        writer: &NodeId,
+        upto: u64,
+        roster: &Roster,
+    ) -> bool {
+        let agreed = self.peers.get(peer).and_then(|peer| peer.agreed_roster);
+        let removal = roster.revoked().get(writer);
+        removal.is_none_or(|removal| removal.last_sequence == upto)
+            || agreed == Some(roster.revision())
     }
 
     /// Sends a peer how much of each chain and log this node has.

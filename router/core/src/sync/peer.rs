@@ -31,6 +31,8 @@ pub(super) struct Peer {
     waiting: BurstSize,
     intake: TokenBucket,
     pub(super) summary_at: Option<Now>,
+    /// Revision of this node's roster when the peer last had the same one.
+    pub(super) agreed_roster: Option<u64>,
     pub(super) differing: BTreeMap<(What, NodeId), Differing>,
     pub(super) whole_sent: BTreeMap<NodeId, Now>,
 }
@@ -69,6 +71,7 @@ impl Peer {
             waiting: BurstSize::default(),
             intake: TokenBucket::full(now),
             summary_at: None,
+            agreed_roster: None,
             differing: BTreeMap::new(),
             whole_sent: BTreeMap::new(),
         }

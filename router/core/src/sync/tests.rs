@@ -1,10 +1,12 @@
 use super::peer::{BULK_BURST, BULK_RATE};
 use super::*;
-use crate::catalog::tests::{NOON, catalog, endpoint, identity, label, roster, service};
+use crate::catalog::tests::{
+    NOON, catalog, endpoint, identity, label, roster, service, written_again,
+};
 use crate::roster::Rights;
 use crate::store::Stored;
 use proptest::prelude::*;
-use weft_model::objects::Kind;
+use weft_model::objects::{Grant, Kind, Object};
 use weft_model::{AddressPlan, Generation};
 
 /// A node with its disk.
@@ -376,6 +378,74 @@ fn a_new_member_needs_one_answer_and_nobody_waits_for_a_host_that_is_down() {
             "{past:?}: {took}"
         );
     }
+}
+
+#[test]
+fn log_is_incomplete_until_a_grant_that_a_void_record_has_replaced_returns() {
+    let mut world = World::new(4, 8, 0);
+    let removed = identity(4).id();
+    let grant = Object::Grant(Grant {
+        start: 0x0a20_0100,
+        last: 0x0a20_01ff,
+        to: identity(3).id(),
+        version: 1,
+        epoch: 0,
+    });
+    world.put(3, &grant);
+    for number in 1..=30 {
+        world.put(3, &endpoint(4, number));
+    }
+    world.run(2);
+    let last = world.nodes[0].catalog.last_sequence(&removed);
+
+    // Only nodes 2 and 3 see the grant written again, and node 3 never learns of the removal.
+    for other in 2..=4 {
+        world.split(1, other);
+    }
+    let first = world.nodes[3].catalog.records_after(&removed, 0).remove(0);
+    world.write(3, |catalog, me| written_again(catalog, &first, me));
+    world.run(4);
+    world.split(2, 4);
+    let remover = &mut world.nodes[0].roster;
+    let removal = remover.revoke(&identity(1), removed, last).unwrap().bytes;
+    let learn = |node: &mut Node, _, out: &mut Vec<SyncEvent>| {
+        let mut stores = Stores {
+            catalog: &mut node.catalog,
+            roster: &mut node.roster,
+            time: NOON,
+            clock: NOON,
+        };
+        node.sync
+            .apply_roster_record(identity(1).id(), &removal, &mut stores, out);
+    };
+    world.on(1, learn);
+    world.wire.clear();
+
+    let heir = |world: &World| {
+        let catalog = &world.nodes[1].catalog;
+        (catalog.state_of(&removed).complete, catalog.grants().len())
+    };
+    assert_eq!(heir(&world), (0, 0));
+    world.on(2, |node, now, out| {
+        let mut stores = Stores {
+            catalog: &mut node.catalog,
+            roster: &mut node.roster,
+            time: NOON,
+            clock: NOON,
+        };
+        let (what, id) = (frame::What::Log, removed);
+        let wants = Frame::Wants(vec![Want { what, id, from: 0 }]).encode();
+        node.sync
+            .handle(now, identity(2).id(), &wants, &mut stores, out);
+    });
+    while !world.wire.is_empty() {
+        world.deliver();
+        assert_eq!(heir(&world), (0, 0));
+    }
+
+    world.cut.clear();
+    world.run(10);
+    assert_eq!(heir(&world), (last, 1));
 }
 
 #[test]

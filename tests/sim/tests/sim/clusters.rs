@@ -4,7 +4,7 @@ use weft_sim::clusters;
 use weft_sim::faults::Kind;
 
 /// Each of these seeds once found a bug, which is fixed.
-const MENDED: [(u64, usize); 121] = [
+const MENDED: [(u64, usize); 122] = [
     (40, 3),
     (275, 6),
     (365, 8),
@@ -126,6 +126,7 @@ const MENDED: [(u64, usize); 121] = [
     (224_436_550_620_793, 4),
     (44_230_339_763_791, 10),
     (215_232_291_928_548, 7),
+    (110_974_404_644_881, 4),
 ];
 
 /// The same for worlds in which roster chains were forked and the forking member was removed.

@@ -565,7 +565,7 @@ impl Cluster {
     ) -> Result<(), RosterError> {
         // Name the last record that this node can send to others, so that all members can come to
         // know them all.
-        let last = self.replica.catalog.state_of(subject).complete;
+        let last = self.replica.catalog.last_to_keep(subject);
         let voters = live_voters(subject, self.replica.roster(), &self.peers);
         let roster = &mut self.replica.meta.roster;
         let issued = roster.revoke_among(&self.replica.me, *subject, last, voters)?;
