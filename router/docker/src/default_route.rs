@@ -30,12 +30,9 @@ use super::messages::EndpointRequest;
 use super::state::{NetworkRole, Networks, Role, State};
 use super::{Driver, ports};
 
-/// Timeout for listing containers. An engine answers while it starts a container, but not while it
-/// is starting itself.
-const LIST_TIMEOUT: Duration = Duration::from_millis(300);
-/// The same for a container with ports. Without the list, a busy host would admit two containers
-/// with the same port.
-const LIST_TIMEOUT_FOR_PORTS: Duration = Duration::from_secs(5);
+/// Timeout for listing containers, which a busy engine must meet: the list decides about a
+/// container's route, ports and address. An engine that is still starting is not asked.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether the engine prefers a network to weft's, if that offers only an IPv4 gateway. Each comes
 /// with its `gw-priority`.
@@ -187,7 +184,7 @@ impl Driver {
         let netns = netns_at(&request.sandbox_key);
         let is_running = netns.is_some_and(|netns| self.private.knows(netns));
         if !is_running {
-            let starting = self.starting_for(request, LIST_TIMEOUT).await;
+            let starting = self.starting_for(request).await;
             let routes = starting.iter().map(|listed| self.route_of(listed, request));
             if let Some(route) = routes.reduce(DefaultRoute::or) {
                 return route;
@@ -229,8 +226,8 @@ impl Driver {
     }
 
     /// Returns the containers that a request may be for. Empty if the engine doesn't answer.
-    async fn starting_for(&self, request: &EndpointRequest, timeout: Duration) -> Vec<Listed> {
-        let starting = self.starting(timeout, |_, id| id == request.network).await;
+    async fn starting_for(&self, request: &EndpointRequest) -> Vec<Listed> {
+        let starting = self.starting(|_, id| id == request.network).await;
         let starting = starting.unwrap_or_default();
         let Some(requested) = ports::as_requested(&request.options) else {
             return starting;
@@ -265,7 +262,7 @@ impl Driver {
         network: &NetworkName,
     ) -> Option<BTreeMap<String, String>> {
         let starting = self
-            .starting(LIST_TIMEOUT, |networks, id| {
+            .starting(|networks, id| {
                 networks
                     .get(id)
                     .is_some_and(|known| known.network == *network)
@@ -290,10 +287,7 @@ impl Driver {
             return vec![running];
         }
 
-        let starting = self
-            .starting_for(request, LIST_TIMEOUT_FOR_PORTS)
-            .await
-            .into_iter();
+        let starting = self.starting_for(request).await.into_iter();
         let names = starting.map(|listed| {
             let route = self.route_of(&listed, request);
             let labels = listed.labels.unwrap_or_default();
@@ -313,11 +307,7 @@ impl Driver {
 
     /// Returns the containers that may be starting in the networks selected by id, or `None` if the
     /// engine doesn't answer.
-    async fn starting(
-        &self,
-        timeout: Duration,
-        is_selected: impl Fn(&Networks, &str) -> bool,
-    ) -> Option<Vec<Listed>> {
+    async fn starting(&self, is_selected: impl Fn(&Networks, &str) -> bool) -> Option<Vec<Listed>> {
         let list = async {
             let engine = self.state.engine.lock().await.clone();
             let engine = engine.context("no engine is running")?;
@@ -327,7 +317,7 @@ impl Driver {
                 .get(&format!("/containers/json?all=true&filters={filters}"))
                 .await
         };
-        let listed: Result<Result<Vec<Listed>>, _> = tokio::time::timeout(timeout, list).await;
+        let listed: Result<Result<Vec<Listed>>, _> = tokio::time::timeout(LIST_TIMEOUT, list).await;
         let listed = listed.unwrap_or_else(|late| Err(late.into()));
         let mut listed = listed
             .inspect_err(|error| debug!(%error, "can't list Docker's containers"))

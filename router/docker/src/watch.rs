@@ -91,6 +91,8 @@ async fn removed(socket: &DriverSocket) {
 }
 
 async fn watch_engines(driver: &Arc<Driver>) {
+    // An earlier call may have been cancelled, and its engine may be restarting now.
+    *driver.state.engine.lock().await = None;
     loop {
         let is_new_daemon = driver.private.listing() == Listing::Pending;
         if let Some(engine) = Engine::find().await {
