@@ -2,6 +2,7 @@
 //! connection.
 
 mod events;
+mod started;
 mod stop_timeout;
 
 use std::collections::BTreeSet;

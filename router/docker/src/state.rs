@@ -47,6 +47,8 @@ pub(super) struct State {
     pub(super) info: Option<Info>,
     /// The engine's seconds for containers without their own, if it sets any.
     pub(super) default_stop_timeout: Option<i64>,
+    /// Seconds since 1970.
+    pub(super) engine_started: Option<u64>,
 }
 
 /// Owner of the driver's state. Its asynchronous locks keep long operations from overlapping.

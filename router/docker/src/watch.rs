@@ -125,9 +125,11 @@ async fn watch_events(driver: &Arc<Driver>, engine: &Engine, is_new_daemon: bool
     // Containers can start from now on, and need the engine's directory.
     driver.engine_info(engine).await?;
     let stop_timeout = engine.default_stop_timeout().await;
-    driver
-        .state
-        .change(|state| state.default_stop_timeout = stop_timeout);
+    let started = engine.started().await;
+    driver.state.change(|state| {
+        state.default_stop_timeout = stop_timeout;
+        state.engine_started = started;
+    });
     driver.core.may_write().await;
     let view = driver.core.view().context("the daemon is stopping")?;
     default_address::update(engine, driver, &view).await?;

@@ -193,6 +193,7 @@ impl Driver {
             addresses,
             listed: listed.collect(),
             planned: planned.collect(),
+            engine_started: state.engine_started,
             now,
         };
         let all = containers.iter().map(|one| &**one);

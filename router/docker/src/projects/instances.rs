@@ -36,7 +36,8 @@ pub(super) struct Facts<'a> {
     pub(super) listed: BTreeMap<ServiceKey, Option<u16>>,
     /// The services that a command is about to create.
     pub(super) planned: BTreeSet<ServiceKey>,
-    /// Seconds since 1970.
+    /// Seconds since 1970, like `now`.
+    pub(super) engine_started: Option<u64>,
     pub(super) now: u64,
 }
 
@@ -191,6 +192,9 @@ impl Facts<'_> {
                 Run::NotStarted
             }
             ServiceState::Exited(status) if container.is_restarting => Run::Exited(status),
+            ServiceState::Exited(_) if self.has_ended_at_unseen_restart(container, before) => {
+                Run::Interrupted
+            }
             ServiceState::Exited(_) => ended(container, life, before, is_server),
             _ if life
                 .signalled
@@ -201,6 +205,20 @@ impl Facts<'_> {
             state => run_of(state),
         }
     }
+
+    /// Whether the engine has restarted while no daemon ran, and has stopped the container: before its
+    /// end, or after a crash at its start.
+    fn has_ended_at_unseen_restart(&self, container: &Summary, before: Option<&Instance>) -> bool {
+        let Some((started, end)) = self.engine_started.zip(container.ending.time) else {
+            return false;
+        };
+        let ran_before =
+            |old: &Instance| old.run.may_run() && old.run != Run::Unknown && old.since < started;
+        let last = started + SHUTDOWN_SECS + container.stop_timeout.as_secs();
+        before.is_some_and(ran_before)
+            && may_be_stop(container)
+            && (started.saturating_sub(SHUTDOWN_SECS)..last).contains(&end)
+    }
 }
 
 /// An engine that ends stops its containers. Their events are those of `docker stop`, and its stream
@@ -209,16 +227,19 @@ fn ends_with_engine(end: u64, engine_end: u64) -> bool {
     end.abs_diff(engine_end) < SHUTDOWN_SECS
 }
 
+fn may_be_stop(container: &Summary) -> bool {
+    container.exit_code == 0 || STOPPED.contains(&container.exit_code)
+}
+
 /// Returns the cause that a container's record has for its present end.
 fn known_cause(record: &Instance, container: &Summary) -> Option<Run> {
     let ending = &container.ending;
     let end = ending.time?;
-    let may_be_stop = container.exit_code == 0 || STOPPED.contains(&container.exit_code);
     match record.run {
         // It ended before the engine, which would have started it again.
         Run::Unknown if ending.always_restarts && end <= record.since => Some(Run::Stopped),
         // An engine that has crashed stops its containers when it starts again, however late.
-        Run::Unknown if may_be_stop && end > record.since => Some(Run::Interrupted),
+        Run::Unknown if may_be_stop(container) && end > record.since => Some(Run::Interrupted),
         Run::Unknown => ends_with_engine(end, record.since).then_some(Run::Interrupted),
         run => (!run.may_run() && record.since == end).then_some(run),
     }

@@ -11,6 +11,7 @@ struct Host {
     records: Vec<Instance>,
     lives: Lives,
     servers: BTreeSet<String>,
+    engine_started: Option<u64>,
     now: u64,
 }
 
@@ -35,6 +36,7 @@ impl Host {
             addresses: BTreeMap::new(),
             listed: [(("shop".to_owned(), "db".to_owned()), None)].into(),
             planned: BTreeSet::new(),
+            engine_started: self.engine_started,
             now: self.now,
         };
         self.records = facts.instances(containers.iter(), 10);
@@ -131,6 +133,22 @@ fn stop_by_an_engine_that_has_crashed_is_no_stop_on_purpose() {
                 assert_eq!(host.after(&[Death(status), Stop], &ended), [run]);
             }
         }
+    }
+}
+
+#[test]
+fn crash_of_the_engine_while_no_daemon_runs_is_no_stop_on_purpose() {
+    for (started, run) in [
+        (0, Run::Stopped),
+        (100, Run::Stopped),
+        (600, Run::Interrupted),
+    ] {
+        let mut host = Host::running(true);
+        host.engine_started = Some(started);
+        let mut ended = [db(ServiceState::Exited(143))];
+        ended[0].ending.time = Some(601);
+        assert_eq!(host.after(&[Death(143), Stop], &ended), [run]);
+        assert_eq!(host.after(&[], &ended), [run]);
     }
 }
 

@@ -209,6 +209,19 @@ fn crash_of_docker_is_no_stop_on_purpose() {
 }
 
 #[test]
+fn crash_of_docker_while_weft_is_down_is_no_stop_on_purpose() {
+    let mut shop = Shop::start("failures-unseen");
+    shop.engines.scene.h1.kill9();
+    shop.engines.on_h1.kill9();
+    shop.engines.on_h1.start();
+    shop.engines.scene.h1.up(&[]);
+    shop.lab().wait("db is down", 20, || {
+        let status = shop.view("status", "", None);
+        status.contains("it ended with Docker") && !status.contains("it was stopped")
+    });
+}
+
+#[test]
 fn stop_on_purpose_is_a_note_that_outlasts_the_daemon() {
     let shop = Shop::start("failures-stop");
     let notes = |text: &str| {
