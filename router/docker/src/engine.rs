@@ -2,7 +2,7 @@
 //! connection.
 
 mod events;
-mod started;
+mod process;
 mod stop_timeout;
 
 use std::collections::BTreeSet;

@@ -124,11 +124,10 @@ async fn watch_events(driver: &Arc<Driver>, engine: &Engine, is_new_daemon: bool
     }
     // Containers can start from now on, and need the engine's directory.
     driver.engine_info(engine).await?;
-    let stop_timeout = engine.default_stop_timeout().await;
-    let started = engine.started().await;
+    let process = engine.process().await;
     driver.state.change(|state| {
-        state.default_stop_timeout = stop_timeout;
-        state.engine_started = started;
+        state.default_stop_timeout = process.default_stop_timeout;
+        state.engine_started = process.started;
     });
     driver.core.may_write().await;
     let view = driver.core.view().context("the daemon is stopping")?;

@@ -4,27 +4,19 @@
 use std::fs;
 
 use serde_json::Value;
-use weft_host::engine::presence;
 
-use super::{Engine, Event};
+use super::Event;
 
 const OPTION: &str = "default-stop-timeout";
 const DEFAULT_CONFIG: &str = "/etc/docker/daemon.json";
 
-impl Engine {
-    /// Returns the seconds that the engine's flags or its configuration file set.
-    pub(crate) async fn default_stop_timeout(&self) -> Option<i64> {
-        let socket = self.socket;
-        let read = tokio::task::spawn_blocking(move || {
-            let pid = presence::process(socket)?;
-            let command_line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-            configured(&String::from_utf8_lossy(&command_line), |path| {
-                let base = if path.starts_with('/') { "root" } else { "cwd" };
-                fs::read(format!("/proc/{pid}/{base}/{path}")).ok()
-            })
-        });
-        read.await.ok()?
-    }
+/// Returns the seconds that the engine's flags or its configuration file set.
+pub(super) fn of_process(pid: u32) -> Option<i64> {
+    let command_line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    configured(&String::from_utf8_lossy(&command_line), |path| {
+        let base = if path.starts_with('/') { "root" } else { "cwd" };
+        fs::read(format!("/proc/{pid}/{base}/{path}")).ok()
+    })
 }
 
 impl Event {
