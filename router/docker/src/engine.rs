@@ -16,8 +16,9 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::UnixStream;
+use tokio::task::spawn_blocking;
 use weft_compose::storage::has_files;
-use weft_host::engine::presence;
+use weft_host::engine::presence::{self, Listener};
 use weft_host::system::http::{self, Response};
 
 pub(crate) use events::Events;
@@ -30,6 +31,7 @@ const MAX_ANSWER: usize = 64 << 20;
 #[derive(Clone, Debug)]
 pub(crate) struct Engine {
     socket: &'static Path,
+    listener: Listener,
     /// Path prefix with the engine's own API version. All versions have the fields that weft reads.
     version: String,
 }
@@ -81,24 +83,30 @@ impl Engine {
     /// Finds the engine that runs on this host. Returns `None` if none answers.
     pub(crate) async fn find() -> Option<Self> {
         for socket in presence::sockets() {
-            let is_served = tokio::task::spawn_blocking(|| presence::is_served(socket));
-            if !is_served.await.unwrap_or_default() {
-                continue;
-            }
-
-            let mut engine = Self {
-                socket,
-                version: String::new(),
-            };
-            let version = engine.call::<Version>(Method::GET, "/version", None).await;
-            if let Ok(version) = version
-                && !version.is_podman()
-            {
-                engine.version = format!("/v{}", version.api);
+            if let Some(engine) = Self::at(socket).await {
                 return Some(engine);
             }
         }
         None
+    }
+
+    async fn at(socket: &'static Path) -> Option<Self> {
+        let listener = async || spawn_blocking(|| Listener::find(socket)).await.ok()?;
+        let starting = Self {
+            socket,
+            listener: listener().await?,
+            version: String::new(),
+        };
+        let version: Version = starting.get("/version").await.ok()?;
+        if version.is_podman() {
+            return None;
+        }
+        Some(Self {
+            socket,
+            // An engine moves the socket to another descriptor while it starts.
+            listener: listener().await?,
+            version: format!("/v{}", version.api),
+        })
     }
 
     /// Compares the engine's API version.
@@ -198,6 +206,9 @@ impl Engine {
     }
 
     async fn exchange(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Response> {
+        if self.listener.has_left() {
+            bail!("Docker has stopped");
+        }
         let stream = UnixStream::connect(self.socket).await?;
         let body = body.map(Value::to_string).unwrap_or_default();
         let request = Request::builder()

@@ -165,6 +165,7 @@ mod tests {
         let listener = UnixListener::bind(&*socket).unwrap();
         let engine = Engine {
             socket,
+            listener: Default::default(),
             version: String::new(),
         };
 

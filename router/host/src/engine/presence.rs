@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use nix::sys::socket::{getsockopt, sockopt};
 
 use crate::config::DockerUse;
-use crate::system::port_owner::{has_socket, processes};
+use crate::system::port_owner::{Descriptor, processes};
 
 /// Sockets of engines.
 const SOCKETS: [&str; 2] = ["/run/docker.sock", "/var/run/docker.sock"];
@@ -60,32 +60,50 @@ pub fn needs_driver(wanted: DockerUse) -> bool {
 /// administrator stopped it.
 pub(crate) async fn is_stopped() -> bool {
     let checked = tokio::task::spawn_blocking(|| {
-        sockets().filter_map(inode).any(|inode| !is_accepted(inode))
+        let mut inodes = sockets().filter_map(inode);
+        inodes.any(|inode| Listener::of(&inode).is_none())
     });
     checked.await.unwrap_or_default()
 }
 
-/// Whether an engine accepts connections, or will do so when it is ready.
-pub fn is_served(socket: &Path) -> bool {
-    inode(socket).is_some_and(is_accepted)
+/// An engine that accepts connections, or will do so when it is ready.
+#[derive(Clone, Debug, Default)]
+pub struct Listener {
+    /// The engine's descriptor, if the service manager has the socket too.
+    shared: Option<Descriptor>,
+}
+
+impl Listener {
+    pub fn find(socket: &Path) -> Option<Self> {
+        Self::of(&inode(socket)?)
+    }
+
+    /// Whether a connection now would start an engine. An engine that stops closes its socket
+    /// first, and then sends the events of its containers.
+    pub fn has_left(&self) -> bool {
+        self.shared.as_ref().is_some_and(|own| !own.is_open())
+    }
+
+    fn of(inode: &str) -> Option<Self> {
+        let shared = match Descriptor::find(INIT, inode) {
+            Some(_) => Some(engines().find_map(|pid| Descriptor::find(pid, inode))?),
+            None => None,
+        };
+        Some(Self { shared })
+    }
 }
 
 /// Returns the id of the engine's process, which has this socket.
 pub fn process(socket: &Path) -> Option<u32> {
-    let inode = [inode(socket)?];
-    let is_engine = |pid: &u32| {
-        let name = fs::read_to_string(format!("/proc/{pid}/comm"));
-        name.is_ok_and(|name| name.starts_with("dockerd"))
-    };
-    processes()
-        .filter(is_engine)
-        .find(|pid| has_socket(*pid, &inode))
+    let inode = inode(socket)?;
+    engines().find(|pid| Descriptor::find(*pid, &inode).is_some())
 }
 
-/// Whether any process except the service manager has the socket.
-fn is_accepted(inode: String) -> bool {
-    let inode = [inode];
-    !has_socket(INIT, &inode) || processes().any(|pid| pid != INIT && has_socket(pid, &inode))
+fn engines() -> impl Iterator<Item = u32> {
+    processes().filter(|pid| {
+        let name = fs::read_to_string(format!("/proc/{pid}/comm"));
+        name.is_ok_and(|name| name.starts_with("dockerd"))
+    })
 }
 
 /// Returns the inode of the socket that listens at this path, if it was created in this network
@@ -147,12 +165,12 @@ mod tests {
         std::os::unix::fs::symlink(&socket, &link).unwrap();
         assert!(inode(&socket).is_some());
         assert_eq!(inode(&link), inode(&socket));
-        assert!(is_served(&socket));
+        assert!(Listener::find(&socket).is_some());
         let no_client = listener.accept().map(drop).unwrap_err();
         assert_eq!(no_client.kind(), io::ErrorKind::WouldBlock);
         drop(listener);
         assert_eq!(inode(&socket), None);
         fs::remove_dir_all(&dir).unwrap();
-        assert!(!is_served(&socket));
+        assert!(Listener::find(&socket).is_none());
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::path::PathBuf;
 
 use weft_model::Proto;
 use weft_model::objects::Program;
@@ -26,7 +27,7 @@ pub(crate) fn owners(mut inodes: BTreeSet<String>) -> BTreeMap<String, Program> 
             continue;
         };
 
-        for inode in sockets_of(pid) {
+        for Descriptor { inode, .. } in sockets_of(pid) {
             if inodes.remove(&inode) {
                 let name = name.trim_end().to_owned();
                 found.insert(inode, Program { name, pid });
@@ -42,23 +43,35 @@ pub(crate) fn processes() -> impl Iterator<Item = u32> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-/// Whether the process has a descriptor of a socket with one of these inodes.
-pub(crate) fn has_socket(pid: u32, inodes: &[String]) -> bool {
-    sockets_of(pid).any(|inode| inodes.contains(&inode))
+/// A process's descriptor of a socket.
+#[derive(Clone, Debug)]
+pub(crate) struct Descriptor {
+    /// Below `/proc/PID/fd`.
+    path: PathBuf,
+    inode: String,
 }
 
-/// Returns the inodes of a process's sockets.
-fn sockets_of(pid: u32) -> impl Iterator<Item = String> {
+impl Descriptor {
+    pub(crate) fn find(pid: u32, inode: &str) -> Option<Self> {
+        sockets_of(pid).find(|socket| socket.inode == inode)
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        Self::read(self.path.clone()).is_some_and(|now| now.inode == self.inode)
+    }
+
+    fn read(path: PathBuf) -> Option<Self> {
+        let link = fs::read_link(&path).ok()?;
+        let inode = link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?;
+        let inode = inode.to_owned();
+        Some(Self { path, inode })
+    }
+}
+
+fn sockets_of(pid: u32) -> impl Iterator<Item = Descriptor> {
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd"));
-    descriptors
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter_map(|fd| {
-            let link = fs::read_link(fd.path()).ok()?;
-            let inode = link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?;
-            Some(inode.to_owned())
-        })
+    let descriptors = descriptors.into_iter().flatten().flatten();
+    descriptors.filter_map(|fd| Descriptor::read(fd.path()))
 }
 
 /// Socket that receives traffic for a port: listening (TCP), or bound and not connected (UDP).

@@ -135,6 +135,13 @@ fn weft_does_not_start_a_stopped_engine() {
     lab.wait("Docker has the network", 60, || {
         server.sh("docker network inspect weft").is_ok()
     });
+    // An engine that stops reports the end of each container, which weft would inspect.
+    server.has_image("lab", "web", 80);
+    let run = "docker run -d --init --network weft --name web lab";
+    server.sh(run).ok();
+    lab.wait("weft has inspected the container", 20, || {
+        server.sh("weft ps").ok().contains("web")
+    });
     server.sh("systemctl stop docker.service").ok();
     // The daemon looks for an engine as soon as it has started.
     server.sh("systemctl restart weft").ok();
