@@ -20,6 +20,18 @@ struct Node {
     revoked: Vec<NodeId>,
 }
 
+impl Node {
+    fn parts(&mut self) -> (&mut Sync, Stores<'_>) {
+        let stores = Stores {
+            catalog: &mut self.catalog,
+            roster: &mut self.roster,
+            time: NOON,
+            clock: NOON,
+        };
+        (&mut self.sync, stores)
+    }
+}
+
 /// Nodes on a virtual network that loses, duplicates and reorders datagrams.
 struct World {
     nodes: Vec<Node>,
@@ -75,13 +87,8 @@ impl World {
         let others: Vec<NodeId> = self.nodes.iter().map(|n| identity(n.n).id()).collect();
         for other in others {
             self.on(a, |node, now, out| {
-                let stores = Stores {
-                    catalog: &mut node.catalog,
-                    roster: &mut node.roster,
-                    time: NOON,
-                    clock: NOON,
-                };
-                node.sync.on_peer_up(now, other, &stores, out);
+                let (sync, stores) = node.parts();
+                sync.on_peer_up(now, other, &stores, out);
             });
         }
     }
@@ -158,13 +165,8 @@ impl World {
                 self.deliver();
             } else if let Some((_, at)) = timer {
                 self.on(at as u8, |node, now, out| {
-                    let stores = Stores {
-                        catalog: &mut node.catalog,
-                        roster: &mut node.roster,
-                        time: NOON,
-                        clock: NOON,
-                    };
-                    node.sync.expire(now, &stores, out);
+                    let (sync, stores) = node.parts();
+                    sync.expire(now, &stores, out);
                 });
             }
         }
@@ -181,13 +183,8 @@ impl World {
             return;
         };
         self.on(at as u8, |node, now, out| {
-            let mut stores = Stores {
-                catalog: &mut node.catalog,
-                roster: &mut node.roster,
-                time: NOON,
-                clock: NOON,
-            };
-            node.sync.handle(now, from, &bytes, &mut stores, out);
+            let (sync, mut stores) = node.parts();
+            sync.handle(now, from, &bytes, &mut stores, out);
         });
     }
 
@@ -409,14 +406,8 @@ fn log_is_incomplete_until_a_grant_that_a_void_record_has_replaced_returns() {
     let remover = &mut world.nodes[0].roster;
     let removal = remover.revoke(&identity(1), removed, last).unwrap().bytes;
     let learn = |node: &mut Node, _, out: &mut Vec<SyncEvent>| {
-        let mut stores = Stores {
-            catalog: &mut node.catalog,
-            roster: &mut node.roster,
-            time: NOON,
-            clock: NOON,
-        };
-        node.sync
-            .apply_roster_record(identity(1).id(), &removal, &mut stores, out);
+        let (sync, mut stores) = node.parts();
+        sync.apply_roster_record(identity(1).id(), &removal, &mut stores, out);
     };
     world.on(1, learn);
     world.wire.clear();
@@ -520,14 +511,8 @@ fn a_false_claim_to_be_complete_is_corrected() {
         records: vec![last[0].bytes().to_vec()],
     };
     world.on(1, |node, now, out| {
-        let mut stores = Stores {
-            catalog: &mut node.catalog,
-            roster: &mut node.roster,
-            time: NOON,
-            clock: NOON,
-        };
-        node.sync
-            .handle(now, identity(3).id(), &lie.encode(), &mut stores, out);
+        let (sync, mut stores) = node.parts();
+        sync.handle(now, identity(3).id(), &lie.encode(), &mut stores, out);
     });
     assert_eq!(world.nodes[1].catalog.state_of(&writer).complete, 5);
     world.cut.clear();
@@ -602,8 +587,8 @@ proptest! {
         world.run(1);
         let frame = [&[kind], bytes.as_slice()].concat();
         world.on(0, |node, now, out| {
-            let mut stores = Stores { catalog: &mut node.catalog, roster: &mut node.roster, time: NOON, clock: NOON };
-            node.sync.handle(now, identity(2).id(), &frame, &mut stores, out);
+            let (sync, mut stores) = node.parts();
+            sync.handle(now, identity(2).id(), &frame, &mut stores, out);
         });
         world.run(6);
         world.assert_whole();
