@@ -79,6 +79,9 @@ pub(super) struct Worker {
     next_view: Now,
     replies: BTreeMap<u64, oneshot::Sender<Result<Reply, CommandError>>>,
     next_reply: u64,
+    /// Wait for the end of the loop's iteration, so that they share one view.
+    due_notices: Vec<Notice>,
+    due_replies: Vec<(u64, Result<Reply, CommandError>)>,
     /// Last readings of both clocks.
     clocks: Readings,
     /// Generation of the virtual machine in which the session keys were created.
@@ -145,6 +148,8 @@ impl Worker {
             next_view: Now::default(),
             replies: BTreeMap::new(),
             next_reply: 0,
+            due_notices: Vec::new(),
+            due_replies: Vec::new(),
             clocks: Readings {
                 now: clock.now(),
                 wall: Clock::wall(),
@@ -180,6 +185,7 @@ impl Worker {
                 housekeeping = now.plus(HOUSEKEEPING_INTERVAL);
                 self.keep_house(now, &mut out);
             }
+            self.deliver();
 
             let view_due = self.view_changed.then_some(self.next_view);
             let deadlines = self.node.deadline().into_iter().chain(view_due);
@@ -194,7 +200,8 @@ impl Worker {
             }
             if self.mark.ends.load(Ordering::Acquire) {
                 // The limit ends the thread even if messages keep arriving.
-                return self.handle_all(messages.try_iter().take(QUEUE), &mut out);
+                self.handle_all(messages.try_iter().take(QUEUE), &mut out);
+                return self.deliver();
             }
 
             self.acknowledge(&mut out);
@@ -435,7 +442,6 @@ impl Worker {
         }
         self.view_changed |= tunnels;
 
-        let mut replies = Vec::new();
         let mut notices = Vec::new();
         for output in out.drain(..) {
             match output {
@@ -455,7 +461,7 @@ impl Worker {
                 Output::Persist(id, batch) => self.disk.write(Some(id), batch),
                 Output::Tunnels => {}
                 Output::View => self.view_changed = true,
-                Output::Reply(id, answer) => replies.push((id, answer)),
+                Output::Reply(id, answer) => self.due_replies.push((id, answer)),
                 Output::CheckPublish { request, ports } => {
                     notices.push(Notice::CheckPublish(request, ports))
                 }
@@ -477,25 +483,29 @@ impl Worker {
             }
         }
 
+        self.due_notices.append(&mut notices);
+
         if tunnels {
             self.measure_paths(self.clock.now(), out);
         }
-
-        // The view must be current before answers and notices are delivered.
-        if !(notices.is_empty() && replies.is_empty()) {
-            self.publish_view();
+        if !out.is_empty() {
+            self.perform(out);
         }
-        for notice in notices {
+    }
+
+    fn deliver(&mut self) {
+        if self.due_notices.is_empty() && self.due_replies.is_empty() {
+            return;
+        }
+
+        self.publish_view();
+        for notice in std::mem::take(&mut self.due_notices) {
             self.notify(notice);
         }
-        for (id, answer) in replies {
+        for (id, answer) in self.due_replies.drain(..) {
             if let Some(waiting) = self.replies.remove(&id) {
                 let _ = waiting.send(answer);
             }
-        }
-
-        if !out.is_empty() {
-            self.perform(out);
         }
     }
 
