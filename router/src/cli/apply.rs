@@ -4,6 +4,7 @@ mod batch;
 mod export;
 mod file;
 mod plan;
+mod publications;
 mod step;
 #[cfg(test)]
 mod tests;

@@ -2,19 +2,18 @@
 //! The daemon checks the steps.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
-use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use weft_host::services::objects::Objects;
 use weft_model::objects::{
-    Binding, MAX_ADDRESSES, MulticastSpec, NameSpec, NetworkSpec, NetworkView, PolicyMode, Service,
-    ServiceSpec, WhenUnready, default_network,
+    Binding, MAX_ADDRESSES, MulticastSpec, NameSpec, NetworkSpec, NetworkView, PolicyMode,
+    ServiceSpec, Span, WhenUnready, default_network,
 };
 use weft_model::{Label, NetworkName, command};
 
 use super::export::{addresses_by_name, service_fields};
 use super::file::{ClusterFile, Listed, Name, at};
+use super::publications::Publications;
 use super::step::Step;
 use crate::cli::policy::{self, file::PolicyFile};
 
@@ -73,8 +72,8 @@ impl Plan {
         let mut old_services = Vec::new();
         if let Some(wanted) = &file.services {
             old_services = plan.pruned_services(wanted, now);
-            let services = resulting_services(wanted, &old_services, now)?;
-            plan.put_services(wanted, &mut old_services, now, &services);
+            let ports = resulting_ports(wanted, &old_services, now)?;
+            plan.put_services(wanted, &mut old_services, now, &ports);
         }
 
         plan.put_policy(file, policy, &old_networks)?;
@@ -155,7 +154,7 @@ impl Plan {
         wanted: &Listed<ServiceSpec>,
         pruned: &mut [ServiceSpec],
         now: &Objects,
-        resulting: &[Arc<Service>],
+        resulting: &Publications<'_>,
     ) {
         for old in pruned {
             *old = self.release_ports(old, resulting);
@@ -168,10 +167,6 @@ impl Plan {
             let new = with_when_unready(new, old);
             steps.extend(match old {
                 None => Some(Step::CreateService(new)),
-                // No other service can get these ports.
-                Some(old) if old.ports == new.ports => {
-                    service_update(old, &with_binding_of(old, &new))
-                }
                 Some(old) => service_update(
                     &self.release_ports(old, resulting),
                     &with_binding_of(old, &new),
@@ -182,17 +177,14 @@ impl Plan {
     }
 
     /// Closes the published ports that move to another service. Returns the service without them.
-    fn release_ports(&mut self, old: &ServiceSpec, resulting: &[Arc<Service>]) -> ServiceSpec {
+    fn release_ports(&mut self, old: &ServiceSpec, resulting: &Publications<'_>) -> ServiceSpec {
         let mut released = old.clone();
         for port in &mut released.ports {
-            let publications = std::mem::take(&mut port.publish);
-            let staying = publications.into_iter().filter(|at| {
-                let alone = port.clone().published(at.addr, at.port);
-                ServiceSpec::new(old.name.clone(), vec![alone])
-                    .check_published(resulting)
-                    .is_ok()
+            let (proto, count) = (port.proto, port.count);
+            port.publish.retain(|at| {
+                let span = Span::new(proto, at.port, count);
+                resulting.check(span, &old.name).is_ok()
             });
-            port.publish = staying.collect();
         }
 
         self.steps.extend(service_update(old, &released));
@@ -320,19 +312,23 @@ fn service_update(old: &ServiceSpec, new: &ServiceSpec) -> Option<Step> {
     })
 }
 
-/// Returns all services after the change. Fails if two of them would publish one port.
-fn resulting_services(
-    wanted: &Listed<ServiceSpec>,
+/// Returns the published ports after the change. Fails if two services would share one.
+fn resulting_ports<'a>(
+    wanted: &'a Listed<ServiceSpec>,
     pruned: &[ServiceSpec],
-    now: &Objects,
-) -> Result<Vec<Arc<Service>>> {
+    now: &'a Objects,
+) -> Result<Publications<'a>> {
     let pruned = by_name(pruned);
-    let untouched = unlisted(wanted, now).filter(|old| !pruned.contains_key(&old.name));
-    let mut all: Vec<_> = untouched.map(without_address).collect();
+    let mut all = Publications::default();
+    for old in unlisted(wanted, now).filter(|old| !pruned.contains_key(&old.name)) {
+        all.add(old);
+    }
 
     for (line, spec) in wanted {
-        at(*line, spec.check_published(&all))?;
-        all.push(without_address(spec));
+        for span in spec.published_spans() {
+            at(*line, all.check(span, &spec.name))?;
+        }
+        all.add(spec);
     }
     Ok(all)
 }
@@ -349,8 +345,4 @@ fn unlisted<'a>(
     let listed: BTreeSet<&Label> = wanted.iter().map(|(_, spec)| &spec.name).collect();
     let all = now.services.iter();
     all.filter(move |old| !listed.contains(&old.name))
-}
-
-fn without_address(spec: &ServiceSpec) -> Arc<Service> {
-    Arc::new(spec.clone().at(Ipv4Addr::UNSPECIFIED))
 }
