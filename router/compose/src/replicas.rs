@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_model::Label;
 use weft_model::compose::{ProjectState, Replica, UnreadyHosts};
-use weft_model::objects::ServiceState;
+use weft_model::objects::{Run, ServiceState};
 use weft_model::placement::Layout;
+use weft_model::view::{View, node_name};
 
 use crate::rows::rows_of;
 
@@ -62,6 +63,41 @@ pub fn at_risk<'a>(
         .collect()
 }
 
+/// Returns the other hosts that report a replica which has ended by itself, or could not start. It has
+/// no endpoint.
+pub fn crashed_hosts(view: &View, project: &str, service: &str) -> Vec<Label> {
+    let crashed = view.reported_instances().filter(|(node, one)| {
+        let has_crashed = matches!(
+            one.run,
+            Run::Exited(_) | Run::OutOfMemory | Run::NotStarted | Run::Crashing(_)
+        );
+        has_crashed && one.project == project && one.service == service && *node != view.me
+    });
+    let has_clients = |node| {
+        let layouts = view.layouts_of(project);
+        let layout = layouts.get(service);
+        view.answers(node) && layout.is_none_or(|layout| !layout.is_spare(node.into()))
+    };
+    let hosts = crashed.filter(|(node, _)| has_clients(node));
+    hosts.map(|(node, _)| node_name(view, node)).collect()
+}
+
+/// Counts the other replicas of `returning` containers as starting if they have ended since `before`.
+/// The command that had the turn before this one may have been interrupted.
+pub fn expect_others(all: &mut [Replica], before: &[Replica], returning: &BTreeSet<&str>) {
+    let earlier = before
+        .iter()
+        .filter(|one| returning.contains(one.id.as_str()));
+    for old in earlier {
+        if let Some(one) = all.iter_mut().find(|one| one.id == old.id)
+            && !one.is_served_elsewhere
+            && one.unready_on.is_empty()
+        {
+            one.unready_on.starting.clone_from(&old.running_on);
+        }
+    }
+}
+
 /// Returns a service whose last serving container is among `ending`, with another host on which
 /// its replica has failed or is still starting. The new version is then not known to work.
 pub fn last_good<'a>(
@@ -72,7 +108,7 @@ pub fn last_good<'a>(
     at_risk(all, ending)
         .into_iter()
         .find_map(|(service, unready)| {
-            // A crashed container has no endpoint. Higher numbers come from signals, as those of `stop`.
+            // Some hosts report only the exit status. Higher numbers come from signals, as those of `stop`.
             let crashed = rows_of(state, service)
                 .filter(|row| !row.local && matches!(row.state, ServiceState::Exited(1..=127)));
             let hosts = unready.failing.iter().chain(&unready.starting);
@@ -157,6 +193,7 @@ pub(crate) mod tests {
             has_anonymous_volume: false,
             has_remote_substitute: false,
             is_served_elsewhere: false,
+            running_on: BTreeSet::new(),
             unready_on: UnreadyHosts::default(),
             has_check: false,
             is_ready: true,
@@ -202,6 +239,20 @@ pub(crate) mod tests {
         assert!(is_kept(&all, ServiceState::Running));
         all[0].has_remote_substitute = true;
         assert!(!is_kept(&all, ServiceState::Exited(3)));
+    }
+
+    #[test]
+    fn a_replica_that_has_ended_during_the_command_is_expected_back() {
+        let state = crate::plan::tests::state("web");
+        let is_kept = |before: &[Replica], returning: &[&str]| {
+            let mut all = [web("1", &[80])];
+            expect_others(&mut all, before, &returning.iter().copied().collect());
+            last_good(&all, &["1"].into(), &state).is_some()
+        };
+        let mut before = [web("1", &[80])];
+        assert!(!is_kept(&before, &["1"]));
+        before[0].running_on.insert("other".parse().unwrap());
+        assert!(is_kept(&before, &["1"]) && !is_kept(&before, &[]));
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use tracing::debug;
+use weft_compose::replicas::crashed_hosts;
 use weft_core::node::Command;
 use weft_host::containers::stops::{StopCause, Until};
 use weft_host::engine::summary::Summary;
@@ -206,6 +207,12 @@ fn replica(
         is_replica && other.node != view.me && !other.is_spare
     });
 
+    let mut unready_on = unready_hosts(view, unready, remote.clone());
+    let project = summary.project().unwrap_or_default();
+    unready_on
+        .failing
+        .extend(crashed_hosts(view, project, service));
+
     let has_engine_check = summary.state == ServiceState::Healthy || summary.condition().is_some();
     Replica {
         id: summary.details.id.clone(),
@@ -216,8 +223,13 @@ fn replica(
         is_on_weft: summary.on_weft().next().is_some(),
         has_anonymous_volume: summary.data.iter().any(|mount| !mount.is_lasting()),
         has_remote_substitute: endpoints.iter().any(has_substitute),
-        unready_on: unready_hosts(view, unready, remote.clone()),
-        is_served_elsewhere: remote.any(|other| !unready.contains_key(&other.id)),
+        running_on: remote
+            .clone()
+            .map(|other| node_name(view, &other.node))
+            .collect(),
+        unready_on,
+        is_served_elsewhere: remote
+            .any(|other| !unready.contains_key(&other.id) && !view.is_finishing(other)),
         has_check: has_engine_check
             || endpoints.iter().any(|e| e.own_check().is_some())
             || services.iter().any(|service| service.spec.health.is_some()),

@@ -226,9 +226,12 @@ pub struct Replica {
     pub has_anonymous_volume: bool,
     /// A replica on another host would get its connections.
     pub has_remote_substitute: bool,
-    /// A container of its service is ready on another host.
+    /// A container of its service is ready on another host, and is not being stopped.
     pub is_served_elsewhere: bool,
-    /// Other hosts on which a container of its service runs, but does not serve.
+    /// Other hosts on which a container of its service runs.
+    #[serde(default)]
+    pub running_on: BTreeSet<Label>,
+    /// Other hosts on which a container of its service does not serve, although no user has stopped it.
     #[serde(default)]
     pub unready_on: UnreadyHosts,
     /// It has a health check of Docker or of weft.

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Result, bail};
 use weft_client::{Client, routes};
 use weft_compose::arguments::Arguments;
-use weft_compose::replicas::{at_risk, dropped_port, last_good, needed_counts, to_drain};
+use weft_compose::replicas::{
+    at_risk, dropped_port, expect_others, last_good, needed_counts, to_drain,
+};
 use weft_compose::watch::{Container, Progress};
 use weft_model::command;
 use weft_model::compose::{EndingRequest, Replica};
@@ -90,7 +92,13 @@ impl<'a> Replicas<'a> {
 
     /// Drains those of the `ending` containers, given by id, whose clients get another replica.
     pub(super) fn drain(&self, ending: &BTreeSet<&str>) -> Result<()> {
-        let all = self.await_substitutes(ending, &BTreeSet::new())?;
+        let all = self.await_substitutes(ending, &BTreeSet::new(), &BTreeSet::new())?;
+        self.drain_among(&all, ending)
+    }
+
+    /// Like [`Self::drain`], for containers that start again.
+    pub(super) fn drain_for_restart(&self, ending: &BTreeSet<&str>) -> Result<()> {
+        let all = self.await_substitutes(ending, ending, &BTreeSet::new())?;
         self.drain_among(&all, ending)
     }
 
@@ -101,12 +109,12 @@ impl<'a> Replicas<'a> {
         ending: &BTreeSet<&str>,
         replaced: &BTreeSet<&str>,
     ) -> Result<()> {
-        let all = self.await_substitutes(ending, replaced)?;
+        let all = self.await_substitutes(ending, replaced, replaced)?;
         self.drain_among(&all, ending)
     }
 
     /// Returns the service and the other host of [`last_good`].
-    pub(super) fn last_good(
+    fn last_good(
         &self,
         all: &[Replica],
         replaced: &BTreeSet<&str>,
@@ -143,12 +151,14 @@ impl<'a> Replicas<'a> {
     fn await_substitutes(
         &self,
         ending: &BTreeSet<&str>,
+        returning: &BTreeSet<&str>,
         replaced: &BTreeSet<&str>,
     ) -> Result<Vec<Replica>> {
         let begin = Instant::now();
         let mut awaited = BTreeSet::new();
         loop {
-            let all = self.current()?;
+            let mut all = self.current()?;
+            expect_others(&mut all, &self.before, returning);
             let last_good = self.last_good(&all, replaced)?;
             if may_defer()
                 && let Some((service, host)) = &last_good

@@ -1,5 +1,6 @@
 //! `stop`, `restart` and `down`, which end running containers.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -38,7 +39,7 @@ pub(super) fn run(
     let limit = arguments.stop_timeout().and_then(|secs| secs.parse().ok());
     let timeout = limit.map_or(timeout, |secs| timeout.min(Duration::from_secs(secs)));
     let replicas = Replicas::read(client, project, arguments, timeout);
-    if let Err(error) = replicas.and_then(|replicas| drain(&replicas)) {
+    if let Err(error) = replicas.and_then(|replicas| replicas.drain(&ending_ids(&replicas))) {
         warn_undrained(&error);
     }
     if verb == "down" && arguments.operands.is_empty() {
@@ -58,7 +59,7 @@ fn restart(
     let prepare = || -> Result<_> {
         let replicas = Replicas::read(client, project, arguments, timeout)?;
         let turns = OwnTurn::to_replace(client, project, &ending(&replicas), timeout)?;
-        drain(&replicas)?;
+        replicas.drain_for_restart(&ending_ids(&replicas))?;
         Ok((replicas, turns))
     };
     let (replicas, _turns) = match prepare() {
@@ -95,7 +96,7 @@ fn ending<'a>(replicas: &'a Replicas<'_>) -> Vec<&'a Replica> {
         .collect()
 }
 
-fn drain(replicas: &Replicas<'_>) -> Result<()> {
-    let ids = ending(replicas).into_iter().map(|one| one.id.as_str());
-    replicas.drain(&ids.collect())
+fn ending_ids<'a>(replicas: &'a Replicas<'_>) -> BTreeSet<&'a str> {
+    let all = ending(replicas).into_iter();
+    all.map(|one| one.id.as_str()).collect()
 }

@@ -20,6 +20,7 @@ use anyhow::Result;
 use weft_client::Client;
 use weft_compose::arguments::{Arguments, StartKind};
 use weft_compose::model::Model;
+use weft_compose::replicas::shared_services;
 use weft_compose::rollback;
 use weft_compose::start_first::{self, Order, order};
 use weft_compose::steps::{Steps, condition, has_running_dependent, selection};
@@ -27,6 +28,7 @@ use weft_compose::watch::{monitor, stated_monitor};
 use weft_model::compose::Replica;
 
 use super::docker;
+use super::list::project_state;
 use super::program::Compose;
 use super::replicas::{Replicas, is_awaited};
 use super::restart_policy;
@@ -106,9 +108,7 @@ impl<'a> Update<'a> {
             false => Vec::new(),
         };
         let must_create = must_create || !outdated.is_empty();
-        let all: Vec<&Replica> = before.iter().collect();
-        let last_good = prepared.replicas.last_good(&before, &self.replaced(&all))?;
-        if !must_create && last_good.is_none() && !self.may_protect(&before, services) {
+        if !must_create && !self.may_protect(&before, services)? {
             return Ok(prepared);
         }
         if self.arguments.is_dry_run() {
@@ -220,27 +220,30 @@ impl<'a> Update<'a> {
 
     /// Whether a running container could have a substitute, or needs its dependencies updated
     /// first. Otherwise the command needs no preparation, which runs Compose once more.
-    fn may_protect(&self, before: &[Replica], services: &[&String]) -> bool {
+    fn may_protect(&self, before: &[Replica], services: &[&String]) -> Result<bool> {
         if self.starts() && has_running_dependent(self.model, services, before) {
-            return true;
+            return Ok(true);
         }
 
         let can_end = matches!(
             self.kind,
             StartKind::Up | StartKind::Create | StartKind::Scale
         );
-        let mut running = before.iter().filter(|one| one.state.is_running());
-        can_end
-            && !services.is_empty()
-            && running.any(|one| {
+        let running: Vec<&Replica> = before.iter().filter(|one| one.state.is_running()).collect();
+        if !can_end || services.is_empty() || running.is_empty() {
+            return Ok(false);
+        }
+
+        let state = project_state(self.client, &self.model.name)?;
+        Ok(!shared_services(&running, &state).is_empty()
+            || running.iter().any(|one| {
                 let service = self.model.services.get(&one.service);
                 one.has_remote_substitute
-                    || !one.unready_on.is_empty()
                     || service.is_some_and(start_first::is_requested)
                     || before
                         .iter()
                         .any(|other| other.service == one.service && other.id != one.id)
-            })
+            }))
     }
 
     /// Builds and pulls as the command would, because a new image replaces containers. Returns

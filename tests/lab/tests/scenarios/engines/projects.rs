@@ -10,6 +10,7 @@ pub(crate) mod faults;
 mod files;
 mod generated;
 mod hooks;
+mod last_replica;
 mod layouts;
 mod list;
 mod moves;

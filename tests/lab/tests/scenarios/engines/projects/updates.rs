@@ -39,7 +39,7 @@ fn is_served_by(engines: &Engines, version: &str) {
 }
 
 /// Runs clients at the published port of both hosts during `action`. No request may fail.
-fn unnoticed(engines: &Engines, action: impl FnOnce()) {
+pub(super) fn unnoticed(engines: &Engines, action: impl FnOnce()) {
     let scene = &engines.scene;
     let [h1, h2] = [&scene.h1, &scene.h2].map(|host| format!("{}={}:8080", host.name(), host.v4()));
     let mut clients = scene.outside.spawn_tool("knock", &["knock", &h1, &h2]);
@@ -61,7 +61,7 @@ pub(super) fn is_accepted(engines: &Engines, file: &str) -> bool {
     project.run("docker compose config").is_ok()
 }
 
-fn spawn(project: &Project, line: &str) -> Spawned {
+pub(super) fn spawn(project: &Project, line: &str) -> Spawned {
     let shell = project.shell(line);
     project
         .host
@@ -294,7 +294,7 @@ fn stopped_container_is_not_said_to_lose_its_network() {
     assert_eq!([one, two].map(loses_network), [true, false]);
 }
 
-fn wait_until_it_listens(engines: &Engines, part: &Project) {
+pub(super) fn wait_until_it_listens(engines: &Engines, part: &Project) {
     engines.scene.lab.wait("all hosts use it", 30, || {
         let hosts = [&engines.scene.h1, &engines.scene.h2];
         part.finds("web", "localhost") == "v1"
