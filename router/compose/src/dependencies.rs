@@ -55,6 +55,21 @@ pub fn awaited<'a>(model: &'a Model, group: &[&String]) -> BTreeMap<&'a String, 
     awaited.collect()
 }
 
+/// Returns the jobs that these services need through other services. An old container of a service
+/// in between can meet its condition before the job has run.
+pub fn indirect_jobs<'a>(model: &'a Model, group: &[&String]) -> BTreeMap<&'a String, Awaited> {
+    let direct = awaited(model, group).into_iter();
+    let direct: Vec<(&String, Awaited)> = direct.collect();
+    let between = direct
+        .iter()
+        .filter(|(_, how)| how.required && how.goal != Goal::Completed);
+    let between = model.closure(between.map(|(name, _)| *name), &|name| model.is_job(name));
+
+    let mut jobs = awaited(model, &between);
+    jobs.retain(|name, how| how.goal == Goal::Completed && !group.contains(name));
+    jobs
+}
+
 /// Returns what `up --wait` demands of the services on other hosts. It leaves out optional
 /// dependencies, which can't fail the command.
 pub fn awaited_at_end<'a>(

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use weft_client::{Client, Post, WRITE_TIMEOUT, routes};
 use weft_compose::arguments::{Arguments, StartKind};
 use weft_compose::definitions::digest;
-use weft_compose::dependencies::{awaited, awaited_at_end};
+use weft_compose::dependencies::awaited_at_end;
 use weft_compose::findings::Findings;
 use weft_compose::model::Model;
 use weft_compose::override_file;
@@ -446,7 +446,7 @@ impl<'a> Start<'a> {
             };
 
             let wait_before = |group: &[&String]| {
-                let mut awaited = awaited(self.model, group);
+                let mut awaited = update.versions.awaited(group, state)?;
                 awaited.retain(|name, _| !request.creates_nothing(plan, name));
                 waiter.wait(awaited)
             };
@@ -547,7 +547,7 @@ impl<'a> Start<'a> {
         // While this host waits, the other hosts may be waiting too.
         let versions = self.update(plan).versions;
         let mut must_wait = false;
-        for (name, wanted) in awaited(self.model, services) {
+        for (name, wanted) in versions.awaited(services, state)? {
             must_wait |= verdict(state, name, wanted) != Verdict::Met
                 || versions.host_of_old_run(name)?.is_some();
         }

@@ -7,11 +7,13 @@ use std::path::Path;
 use anyhow::Result;
 use weft_client::{Client, routes};
 use weft_compose::definitions::service_digest;
-use weft_compose::dependencies::{Goal, awaited};
+use weft_compose::dependencies::{Awaited, Goal, awaited, indirect_jobs};
 use weft_compose::model::Model;
+use weft_compose::rows::rows_of;
 use weft_compose::warning::ProjectWarning;
 use weft_model::Label;
-use weft_model::compose::{JobQuery, VersionsRequest, Wanted};
+use weft_model::compose::{JobQuery, ProjectState, VersionsRequest, Wanted};
+use weft_model::objects::ServiceState;
 
 use super::list::project_state;
 use crate::remote::ROLLOUT_VARIABLE;
@@ -27,7 +29,7 @@ pub(super) struct Versions<'a> {
     pub(super) has_own_file: bool,
 }
 
-impl Versions<'_> {
+impl<'a> Versions<'a> {
     /// Returns `None` if this user can't read one of the service's files.
     fn wanted(&self, name: &str) -> Option<Wanted> {
         // Reading a pipe would block.
@@ -44,8 +46,27 @@ impl Versions<'_> {
     /// Returns the jobs of other hosts that these services wait for.
     fn jobs(&self, services: &[&String]) -> Vec<&String> {
         let mut all = awaited(self.model, services);
+        all.extend(indirect_jobs(self.model, services));
         all.retain(|name, how| how.goal == Goal::Completed && !self.here.contains(name));
         all.into_keys().filter(|_| self.awaits_jobs).collect()
+    }
+
+    /// Returns what these services wait for. An indirect job counts only if it is known to be due.
+    pub(super) fn awaited(
+        &self,
+        group: &[&String],
+        state: &ProjectState,
+    ) -> Result<BTreeMap<&'a String, Awaited>> {
+        let mut all = awaited(self.model, group);
+        for (job, how) in indirect_jobs(self.model, group) {
+            let is_reported = rows_of(state, job).any(|row| {
+                !row.local && !matches!(row.state, ServiceState::Unknown | ServiceState::Removed)
+            });
+            if is_reported || self.host_of_old_run(job)?.is_some() {
+                all.insert(job, how);
+            }
+        }
+        Ok(all)
     }
 
     /// Returns the services here that need a job.
@@ -54,9 +75,9 @@ impl Versions<'_> {
         self.here.iter().copied().filter(needs_job).collect()
     }
 
-    /// Returns a service here that needs a job, and has the source of its image.
-    fn twin_of(&self, job: &String) -> Option<&String> {
-        let mut all = self.dependents(job).into_iter();
+    /// Returns a dependent of a job that has the source of its image.
+    fn twin_of<'n>(&self, job: &str, dependents: &[&'n String]) -> Option<&'n String> {
+        let mut all = dependents.iter().copied();
         all.find(|name| self.model.have_same_source(job, name))
     }
 
@@ -72,7 +93,8 @@ impl Versions<'_> {
     /// Returns the services here whose images show which version a job must have.
     pub(super) fn twins(&self) -> Vec<&String> {
         let jobs = self.jobs(&self.here).into_iter();
-        jobs.filter_map(|job| self.twin_of(job)).collect()
+        jobs.filter_map(|job| self.twin_of(job, &self.dependents(job)))
+            .collect()
     }
 
     /// Returns a host on which a job has last run with an earlier version.
@@ -81,14 +103,15 @@ impl Versions<'_> {
         let Some(wanted) = is_checked.then(|| self.wanted(job)).flatten() else {
             return Ok(None);
         };
-        let twin = self.twin_of(job);
+        let dependents = self.dependents(job);
+        let twin = self.twin_of(job, &dependents);
         let query = JobQuery {
             project: self.model.name.clone(),
             job: job.clone(),
             image: self.model.image_of(job),
             wanted,
             twin: twin.map(|name| (name.clone(), self.model.image_of(name))),
-            dependents: self.all_wanted(self.dependents(job)),
+            dependents: self.all_wanted(dependents),
         };
         Ok(self.client.post(&routes::COMPOSE_JOB, &query)?)
     }

@@ -126,6 +126,30 @@ fn new_code_waits_until_another_host_has_run_the_job_with_its_version() {
 }
 
 #[test]
+fn new_code_waits_for_a_job_that_it_needs_through_another_service() {
+    let engines = two_hosts("versions-indirect");
+    let worker = "worker: { image: server, command: '${VERSION:-v1}', depends_on: [web] }";
+    let [one, two] = &on_both(&engines, "shop", &format!("{MIGRATED}\n  {worker}"));
+    one.run("weft compose up -d web").ok();
+    two.run("weft compose up -d worker").ok();
+
+    let error = two
+        .run("VERSION=v2 weft compose --dependency-timeout 1s up -d")
+        .fails_with(1);
+    assert!(error.contains("migrate on h1 to run with"), "{error}");
+    assert_eq!(two.finds("worker", "localhost"), "v1");
+    std::thread::scope(|scope| {
+        for part in [one, two] {
+            scope.spawn(|| part.run("VERSION=v2 weft compose up -d").ok());
+        }
+    });
+
+    one.run("docker compose rm -f migrate").ok();
+    two.run("VERSION=v2 weft compose up -d --force-recreate")
+        .ok();
+}
+
+#[test]
 fn hosts_that_build_their_own_images_update_with_the_job_s_host_first() {
     let engines = two_hosts("versions-built");
     let file = "services:
