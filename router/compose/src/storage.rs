@@ -1,6 +1,7 @@
 //! Finds the volumes and directories of a file on this host, and in the records of others.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -23,10 +24,18 @@ pub fn filled_sources(model: &Model, volumes: &BTreeSet<String>) -> BTreeSet<Str
 
 pub fn has_files(directory: &Path) -> bool {
     match directory.read_dir() {
-        Ok(mut entries) => entries.next().is_some(),
+        Ok(mut entries) => {
+            entries.any(|entry| !entry.is_ok_and(|entry| is_placeholder(&entry.file_name())))
+        }
         // Databases close their directories to other users.
         Err(error) => error.kind() == ErrorKind::PermissionDenied,
     }
+}
+
+/// Repositories and new file systems have these in directories that are otherwise empty.
+fn is_placeholder(name: &OsStr) -> bool {
+    let all = [".gitignore", ".gitkeep", ".keep", "lost+found"];
+    all.iter().any(|one| name == *one)
 }
 
 /// Returns the ids of a service's data for its record.
