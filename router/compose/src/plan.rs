@@ -27,7 +27,7 @@ use crate::remedies::{removing, starting};
 use crate::rows::{all_rows, local_row};
 use crate::storage::storage_ids;
 use crate::warning::joined;
-use hosts::Hosts;
+use hosts::{Hosts, Other};
 pub use refusals::{Refusal, Risk};
 
 /// A command, and the facts about the engines that matter for it.
@@ -332,7 +332,10 @@ impl<'a> Planner<'a> {
         // Only containers show the volumes of an image.
         let mut rows = self.state.services.iter().filter(|row| row.service == name);
         let is_stored = rows.any(|row| row.has_volume || row.state == ServiceState::Removed);
-        let is_kept_elsewhere = hosts.layout.has_data() && !hosts.is_here;
+        // The layout still has a volume that the last update has removed.
+        let has_containers = |other: &Other| other.state.is_some_and(ServiceState::is_running);
+        let is_shown = !hosts.others.is_empty() && hosts.others.iter().all(has_containers);
+        let is_kept_elsewhere = hosts.layout.has_data() && !hosts.is_here && !is_shown;
 
         if service.is_replicated() || is_global(service) {
             Data::Replicated
