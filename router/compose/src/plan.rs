@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_model::NodeName;
 use weft_model::compose::{ProjectFacts, ProjectState};
 use weft_model::objects::{Data, Placement, ServiceDefinition, ServiceState};
+use weft_model::placement::Layout;
 use weft_model::ports::TakenPort;
 
 use crate::arguments::StartKind;
@@ -107,6 +108,8 @@ pub struct Plan<'a> {
     /// The refusals that the user has not accepted.
     pub refusals: Vec<Refusal>,
     pub notes: Vec<String>,
+    /// The project has other hosts, and this one is about to get containers or networks of it.
+    joins: bool,
 }
 
 /// A command that no consent makes possible.
@@ -233,8 +236,10 @@ impl<'a> Request<'a> {
             placements: Vec::new(),
             refusals: Vec::new(),
             notes: Vec::new(),
+            joins: false,
         };
         plan.check(model)?;
+        plan.joins = planner.joins(&plan);
         plan.placements = planner.placements(&plan);
         plan.refusals = refusals::find(&planner, &plan);
         plan.refusals
@@ -274,7 +279,9 @@ impl<'a> Plan<'a> {
 
     /// Whether the other hosts must be asked before the plan counts.
     pub fn needs_facts(&self) -> bool {
-        !self.placements.is_empty() || self.refusals.iter().any(|one| one.risk == Risk::EmptyData)
+        self.joins
+            || !self.placements.is_empty()
+            || self.refusals.iter().any(|one| one.risk == Risk::EmptyData)
     }
 
     /// Returns the services that get containers here, without the one of `run`.
@@ -420,6 +427,23 @@ impl<'a> Planner<'a> {
             || names_host(service, &members)
             || !step.hosts.names().any(|host| step.allows(host))
             || counts::are_missing(service, &step.hosts)
+    }
+
+    /// Returns the hosts that the layout lists for any service.
+    fn present_hosts(&self) -> BTreeSet<&'a NodeName> {
+        let layouts = self.state.layout.services.values();
+        let sites = layouts.flat_map(Layout::listed);
+        sites.map(|site| &site.node).collect()
+    }
+
+    /// The container of `run` is a client too, and so are those that plain Compose starts in the
+    /// project's networks.
+    fn joins(&self, plan: &Plan<'a>) -> bool {
+        let present = self.present_hosts();
+        let gets_clients = !self.state.is_held
+            || plan.lasting().len() < plan.here.len()
+            || self.stated(plan).any(|(_, step)| step.decision.is_change());
+        gets_clients && !present.is_empty() && !present.contains(&self.state.layout.node)
     }
 
     /// Returns the services whose records the command writes.

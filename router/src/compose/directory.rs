@@ -5,9 +5,24 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use weft_compose::arguments::Arguments;
+use weft_compose::plan::{Refusal, Risk};
 
 use super::docker;
 use super::rollback::is_restoring;
+use crate::consent::accept;
+
+/// Refuses `down` and `rm` in a second directory. The planner refuses the commands that start containers.
+pub(super) fn check_removal(project: &str, arguments: &Arguments, accepted: &[Risk]) -> Result<()> {
+    let removes = arguments.command[0] == "down" || arguments.command[0] == "rm";
+    if removes
+        && !accepted.contains(&Risk::OtherDirectory)
+        && let Some(directory) = with_other_variables(project, arguments)?
+    {
+        let refusal = Refusal::of_directory(&directory);
+        accept(&[refusal], "weft compose", arguments.is_dry_run())?;
+    }
+    Ok(())
+}
 
 /// Returns the directory of the project's containers, if it is not the command's and has another
 /// `.env`. A directory for each release keeps that file.

@@ -70,6 +70,18 @@ impl Risk {
     }
 }
 
+impl Refusal {
+    /// `directory` has the project's containers on this host, and other variables.
+    pub fn of_directory(directory: &str) -> Self {
+        Risk::OtherDirectory.because(format!(
+            "this host runs the project of this name from {}, which has another .env. The command would \
+             act on its containers and its data. To keep both, set another name by `name:` in the \
+             file, or by -p",
+            shown(directory)
+        ))
+    }
+}
+
 pub(super) fn find(planner: &Planner<'_>, plan: &Plan<'_>) -> Vec<Refusal> {
     let mut found = Vec::new();
     for (name, step) in planner
@@ -91,7 +103,13 @@ pub(super) fn find(planner: &Planner<'_>, plan: &Plan<'_>) -> Vec<Refusal> {
 
     let is_failover = found.iter().any(|one| one.risk == Risk::Failover);
     found.extend(of_file(planner, plan, is_failover));
-    found.extend(planner.request.other_directory.as_deref().map(of_directory));
+    found.extend(
+        planner
+            .request
+            .other_directory
+            .as_deref()
+            .map(Refusal::of_directory),
+    );
     found.extend(of_volumes(planner, plan));
     found.extend(of_ports(planner, plan));
     found
@@ -230,19 +248,11 @@ fn of_move(planner: &Planner<'_>, name: &String, step: &Step) -> Vec<Refusal> {
 
 /// A host that joins a project must have the file of one of its hosts.
 fn of_file(planner: &Planner<'_>, plan: &Plan<'_>, is_failover: bool) -> Option<Refusal> {
-    let layout = &planner.state.layout;
-    let sites = layout
-        .services
-        .values()
-        .flat_map(|service| service.listed());
-    let present: BTreeSet<&NodeName> = sites.map(|site| &site.node).collect();
-    let is_new = !present.contains(&layout.node)
-        && planner
-            .stated(plan)
-            .any(|(_, step)| step.decision.is_change());
-    if !is_new || present.is_empty() || planner.request.facts.is_none() {
+    if !plan.joins || planner.request.facts.is_none() {
         return None;
     }
+    let layout = &planner.state.layout;
+    let present = planner.present_hosts();
 
     // A host from before 0.8.0 has only the names and images.
     let own = definitions(planner.model);
@@ -280,15 +290,6 @@ fn of_file(planner: &Planner<'_>, plan: &Plan<'_>, is_failover: bool) -> Option<
          -p. If this file is a new version, first update the hosts that already run the \
          project"
     )))
-}
-
-fn of_directory(directory: &str) -> Refusal {
-    Risk::OtherDirectory.because(format!(
-        "this host runs the project of this name from {}, which has another .env. The command would \
-         replace its containers, and use its data. To keep both, set another name by `name:` in the \
-         file, or by -p",
-        shown(directory)
-    ))
 }
 
 /// A container that comes from a bridge has its ports already.

@@ -12,6 +12,7 @@ use weft_model::objects::{
 use super::world::{PROJECT, World, file, shop};
 use crate::arguments::StartKind;
 use crate::leaving::Departure;
+use crate::plan::Request;
 use crate::plan::Risk::{
     self, EmptyData, Failover, FreshStart, OldData, OtherFile, SecondCopy, SplitVolume,
 };
@@ -37,6 +38,26 @@ fn clients(world: &mut World, service: &str) -> Vec<Vec<usize>> {
     let all = (0..world.hosts.len()).filter(|host| !world.hosts[*host].is_removed);
     all.map(|host| Vec::from_iter(world.listed(host, service)))
         .collect()
+}
+
+#[test]
+fn run_on_a_further_host_needs_the_file_of_the_project() {
+    let mut world = started();
+    let run = |request: &mut Request<'_>| request.kind = StartKind::Run;
+    world.up_with(2, "web", run).unwrap();
+    world.hosts[2].environment = 1;
+    assert_eq!(world.up_with(2, "web", run), refused([OtherFile]));
+}
+
+#[test]
+fn a_service_that_has_given_up_its_volume_can_get_a_second_host() {
+    let mut world = started();
+    world.model = file(&json!({"db": {}}));
+    assert_eq!(world.up(1, "db", &[]), refused([SecondCopy]));
+    world.up(0, "", &[]).unwrap();
+    world.hosts[0].data.clear();
+    world.up(1, "db", &[]).unwrap();
+    assert_eq!(clients(&mut world, "db"), [[0, 1]; 3]);
 }
 
 #[test]

@@ -515,7 +515,7 @@ fn second_directory_takes_over_a_project_only_with_the_same_variables() {
         ["first", "next", "staging"].map(|name| Project::new(&engines.scene.h1, name, file));
     first.run("echo STAGE=live >.env; weft compose up -d").ok();
     staging.run("echo STAGE=test >.env").ok();
-    for command in ["up -d", "run --rm web"] {
+    for command in ["up -d", "run --rm web", "down -v", "rm -sf"] {
         assert_eq!(refusal(&staging, command), "other-directory");
     }
     staging.run("weft compose -p staging up -d").ok();
@@ -525,4 +525,38 @@ fn second_directory_takes_over_a_project_only_with_the_same_variables() {
         .ok();
     next.run("cp ../first/.env .; weft compose up -d --force-recreate")
         .ok();
+    staging
+        .run("weft compose --accept other-directory down")
+        .ok();
+}
+
+#[test]
+fn staging_on_a_further_host_gets_no_client_into_production() {
+    let engines = two_hosts("placement-clients");
+    let file = "services: { web: { image: server, environment: [STAGE] } }";
+    let [production, staging] = &on_both(&engines, "shop", file);
+    production.run("weft compose up -d").ok();
+    wait_for_row(&engines, staging, "web h1 running");
+
+    staging.run("echo STAGE=test >.env").ok();
+    for command in ["up -d", "run --rm --entrypoint true web"] {
+        assert_eq!(refusal(staging, command), "other-file");
+    }
+    staging
+        .run("rm .env; weft compose run --rm --entrypoint true web")
+        .ok();
+}
+
+#[test]
+fn placeholder_of_a_repository_is_no_data() {
+    let engines = two_hosts("placement-placeholder");
+    let file = "services: { db: { image: server, volumes: ['./data:/data'] } }";
+    let [one, two] = &on_both(&engines, "shop", file);
+    one.run("weft compose up -d; touch data/rows; weft compose stop")
+        .ok();
+    wait_for_row(&engines, two, "db h1 stopped");
+
+    two.run("mkdir data; touch data/.gitkeep").ok();
+    assert_eq!(refusal(two, "up -d db"), "empty-data");
+    two.run("touch data/rows; weft compose up -d db").ok();
 }
