@@ -225,6 +225,8 @@ fn replica(
         has_remote_substitute: endpoints.iter().any(has_substitute),
         running_on: remote
             .clone()
+            .filter(|other| view.answers(&other.node))
+            .filter(|other| !view.is_draining(other) || view.is_finishing(other))
             .map(|other| node_name(view, &other.node))
             .collect(),
         unready_on,

@@ -228,7 +228,7 @@ pub struct Replica {
     pub has_remote_substitute: bool,
     /// A container of its service is ready on another host, and is not being stopped.
     pub is_served_elsewhere: bool,
-    /// Other hosts on which a container of its service runs.
+    /// Other hosts on which a container of its service runs, unless a user has drained it.
     #[serde(default)]
     pub running_on: BTreeSet<Label>,
     /// Other hosts on which a container of its service does not serve, although no user has stopped it.

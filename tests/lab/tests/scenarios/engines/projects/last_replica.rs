@@ -83,3 +83,15 @@ fn late_command_waits_for_its_turn_and_for_the_replica_of_an_interrupted_one() {
     });
     assert_eq!(two.run("docker ps -q").ok(), before);
 }
+
+#[test]
+fn broken_replica_on_a_drained_host_holds_up_no_update() {
+    let engines = two_hosts("last-drained");
+    let check = "healthcheck: { test: 'test ! -e /sick', interval: 1s, retries: 1 }";
+    let [one, two] = &start(&engines, &FILE.replace("stop_signal: TERM", check));
+    one.run("docker exec shop-web-1 touch /sick; weft node drain")
+        .ok();
+    wait_for_row(&engines, two, "web h1 unhealthy");
+    two.run("BEFORE=true weft compose --dependency-timeout 1s up -d")
+        .ok();
+}
