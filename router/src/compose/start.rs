@@ -446,7 +446,7 @@ impl<'a> Start<'a> {
             };
 
             let wait_before = |group: &[&String]| {
-                let mut awaited = update.versions.awaited(group, state)?;
+                let mut awaited = update.versions.awaited(group)?;
                 awaited.retain(|name, _| !request.creates_nothing(plan, name));
                 waiter.wait(awaited)
             };
@@ -547,7 +547,7 @@ impl<'a> Start<'a> {
         // While this host waits, the other hosts may be waiting too.
         let versions = self.update(plan).versions;
         let mut must_wait = false;
-        for (name, wanted) in versions.awaited(services, state)? {
+        for (name, wanted) in versions.awaited(services)? {
             must_wait |= verdict(state, name, wanted) != Verdict::Met
                 || versions.host_of_old_run(name)?.is_some();
         }

@@ -12,7 +12,7 @@ use weft_compose::model::Model;
 use weft_compose::rows::rows_of;
 use weft_compose::warning::ProjectWarning;
 use weft_model::Label;
-use weft_model::compose::{JobQuery, ProjectState, VersionsRequest, Wanted};
+use weft_model::compose::{JobQuery, VersionsRequest, Wanted};
 use weft_model::objects::ServiceState;
 
 use super::list::project_state;
@@ -52,21 +52,23 @@ impl<'a> Versions<'a> {
     }
 
     /// Returns what these services wait for. An indirect job counts only if it is known to be due.
-    pub(super) fn awaited(
-        &self,
-        group: &[&String],
-        state: &ProjectState,
-    ) -> Result<BTreeMap<&'a String, Awaited>> {
+    pub(super) fn awaited(&self, group: &[&String]) -> Result<BTreeMap<&'a String, Awaited>> {
         let mut all = awaited(self.model, group);
-        for (job, how) in indirect_jobs(self.model, group) {
-            let is_reported = rows_of(state, job).any(|row| {
-                !row.local && !matches!(row.state, ServiceState::Unknown | ServiceState::Removed)
-            });
-            if is_reported || self.host_of_old_run(job)?.is_some() {
+        for (job, mut how) in indirect_jobs(self.model, group) {
+            // A job gets its version when it starts, so its state is read afterwards.
+            if self.host_of_old_run(job)?.is_some() || self.is_unfinished(job)? {
+                how.required |= all.get(job).is_some_and(|direct| direct.required);
                 all.insert(job, how);
             }
         }
         Ok(all)
+    }
+
+    fn is_unfinished(&self, job: &str) -> Result<bool> {
+        use ServiceState::{Exited, Removed, Unknown};
+        let state = project_state(self.client, &self.model.name)?;
+        let mut rows = rows_of(&state, job);
+        Ok(rows.any(|row| !row.local && !matches!(row.state, Exited(0) | Removed | Unknown)))
     }
 
     /// Returns the services here that need a job.
