@@ -437,10 +437,10 @@ impl<'a> Planner<'a> {
     }
 
     /// The container of `run` is a client too, and so are those that plain Compose starts in the
-    /// project's networks.
+    /// project's networks. Later hosts of the same command may still have the previous file.
     fn joins(&self, plan: &Plan<'a>) -> bool {
         let present = self.present_hosts();
-        let gets_clients = !self.state.is_held
+        let gets_clients = (!self.state.is_held && self.request.later_hosts == 0)
             || plan.lasting().len() < plan.here.len()
             || self.stated(plan).any(|(_, step)| step.decision.is_change());
         gets_clients && !present.is_empty() && !present.contains(&self.state.layout.node)
