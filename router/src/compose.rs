@@ -7,6 +7,7 @@
 //! | `layout.rs`, `turn.rs`, `versions.rs` | states the layout and the versions, in turn with other hosts |
 //! | `waiting.rs` | waits for services on other hosts |
 //! | `elsewhere.rs` | notes on containers that a command does not reach |
+//! | `search.rs` | the file of a command that names none |
 //! | `directory.rs` | another directory with the project's name |
 //! | `exposure.rs` | notes on ports that open on public hosts |
 //! | `update.rs`, `replicas.rs`, `docker.rs` | drains and replaces running containers |
@@ -29,6 +30,7 @@ mod replicas;
 mod restart_policy;
 mod resume;
 mod rollback;
+pub(crate) mod search;
 mod start;
 mod stop;
 mod turn;

@@ -9,6 +9,7 @@ use weft_compose::plan::{Refusal, Risk};
 
 use super::docker;
 use super::rollback::is_restoring;
+use super::search::nearest_directory;
 use crate::consent::accept;
 
 /// Refuses `down` and `rm` in a second directory. The planner refuses the commands that start containers.
@@ -32,7 +33,7 @@ pub(super) fn with_other_variables(project: &str, arguments: &Arguments) -> Resu
     };
 
     let variables = |directory: &Path| fs::read(directory.join(".env")).unwrap_or_default();
-    // Compose also searches the parents of the working directory.
+    // A file below the project's directory belongs to that project.
     let is_other = |directory: &String| {
         fs::canonicalize(directory)
             .is_ok_and(|other| !own.starts_with(&other) && variables(&other) != variables(&own))
@@ -41,13 +42,13 @@ pub(super) fn with_other_variables(project: &str, arguments: &Arguments) -> Resu
     Ok(all.first().filter(|_| all.iter().all(is_other)).cloned())
 }
 
-/// Returns `None` if a variable selects the file.
+/// Returns `None` if a variable selects the file, or if there is no file.
 fn of_command(arguments: &Arguments) -> Option<PathBuf> {
     let directory = match (arguments.project_directory(), arguments.files().next()) {
         (Some(directory), _) => PathBuf::from(directory),
         (None, Some(file)) => std::path::absolute(file).ok()?.parent()?.to_owned(),
         (None, None) if std::env::var_os("COMPOSE_FILE").is_some() => return None,
-        (None, None) => PathBuf::from("."),
+        (None, None) => nearest_directory()?,
     };
     fs::canonicalize(directory).ok()
 }

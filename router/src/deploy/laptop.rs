@@ -14,8 +14,9 @@ use weft_model::compose::ServiceOnHost;
 use weft_model::objects::ServiceState;
 use weft_model::shell::quoted;
 
-use super::reader::{Location, Reader, nearest_directory};
+use super::reader::{Location, Reader};
 use super::receiver::directory_of;
+use crate::compose::search::nearest_directory;
 use crate::compose::{self, ComposeArgs};
 use crate::remote::{self, Host, RunRequest, Ssh};
 

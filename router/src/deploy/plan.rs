@@ -19,10 +19,10 @@ use super::draft::Draft;
 use super::fleet::Fleet;
 use super::link::Link;
 use super::progress::Progress;
-use super::reader::has_compose_file;
 use super::request::{Findings, Request, Survey, UpCommand};
 use super::tree;
 use crate::compose::OwnFlags;
+use crate::compose::search::has_compose_file;
 use crate::consent::accept;
 use crate::remote::{LATER_HOSTS_VARIABLE, PREVIEW_VARIABLE, SELECTION_VARIABLE};
 

@@ -10,7 +10,8 @@ use weft_deploy::paths::unstated_binds;
 use weft_deploy::settings::Settings;
 use weft_deploy::version::add_missing;
 
-use super::reader::{DEFAULT_FILES, DOT_ENV, Location, OVERRIDE_FILES, Reader, TOO_OLD};
+use super::reader::{DOT_ENV, Location, OVERRIDE_FILES, Reader, TOO_OLD};
+use crate::compose::search::DEFAULT_FILES;
 
 pub(super) struct Project {
     /// The enabled and the named services, as Compose has printed them.

@@ -13,14 +13,9 @@ use weft_compose::arguments::Arguments;
 use weft_deploy::paths::{PWD_MARK, relative};
 
 use crate::compose::Compose;
+use crate::compose::search::{DEFAULT_FILES, nearest_directory};
 
-/// The files that Compose looks for, and those that it adds to them.
-pub(super) const DEFAULT_FILES: [&str; 4] = [
-    "compose.yaml",
-    "compose.yml",
-    "docker-compose.yml",
-    "docker-compose.yaml",
-];
+/// The files that Compose adds to its default file.
 pub(super) const OVERRIDE_FILES: [&str; 4] = [
     "compose.override.yaml",
     "compose.override.yml",
@@ -46,19 +41,6 @@ pub(super) struct Reader {
     /// With absolute paths.
     pub(super) location: Location,
     compose: Compose,
-}
-
-/// Returns the nearest directory with a Compose file, as Compose searches for it.
-pub(super) fn nearest_directory() -> Option<PathBuf> {
-    let start = std::env::current_dir().ok()?;
-    let mut all = start.ancestors();
-    all.find(|one| has_compose_file(one)).map(Path::to_owned)
-}
-
-pub(super) fn has_compose_file(directory: &Path) -> bool {
-    DEFAULT_FILES
-        .iter()
-        .any(|name| directory.join(name).exists())
 }
 
 /// Returns whether a file has the key `x-weft`, in any style of YAML. That includes JSON.

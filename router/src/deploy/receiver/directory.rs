@@ -11,8 +11,9 @@ use anyhow::{Context, Result, bail};
 use tempfile::NamedTempFile;
 use weft_deploy::version::{is_own_text, project_of_text};
 
+use crate::compose::search::DEFAULT_FILES;
 use crate::deploy::engine;
-use crate::deploy::reader::{DEFAULT_FILES, DOT_ENV, OVERRIDE_FILES};
+use crate::deploy::reader::{DOT_ENV, OVERRIDE_FILES};
 use crate::deploy::request::{Findings, Survey};
 use crate::deploy::tree::{self, Tree};
 

@@ -519,6 +519,7 @@ fn second_directory_takes_over_a_project_only_with_the_same_variables() {
         assert_eq!(refusal(&staging, command), "other-directory");
     }
     staging.run("weft compose -p staging up -d").ok();
+    staging.run("cd /; weft compose -p staging down").ok();
 
     first
         .run("echo STAGE=new >.env; mkdir sub; cd sub; weft compose up -d")
