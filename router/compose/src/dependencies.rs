@@ -58,8 +58,7 @@ pub fn awaited<'a>(model: &'a Model, group: &[&String]) -> BTreeMap<&'a String, 
 /// Returns the jobs that these services need through other services. An old container of a service
 /// in between can meet its condition before the job has run.
 pub fn indirect_jobs<'a>(model: &'a Model, group: &[&String]) -> BTreeMap<&'a String, Awaited> {
-    let direct = awaited(model, group).into_iter();
-    let direct: Vec<(&String, Awaited)> = direct.collect();
+    let direct = awaited(model, group);
     let between = direct
         .iter()
         .filter(|(_, how)| how.required && how.goal != Goal::Completed);
