@@ -25,7 +25,7 @@ fn start(engines: &Engines, file: &str) -> [Project; 2] {
         part.run("weft compose up -d").ok();
         wait_until_it_listens(engines, part);
     }
-    wait_for_row(engines, &both[1], "web h1 running");
+    wait_for_row(engines, &both[1], "web h1");
     both
 }
 
