@@ -257,10 +257,13 @@ impl Checker {
 
         let reachable = reachable_ports(sockets, endpoint, &view.plan);
         check.is_server |= !reachable.is_empty();
+        // Docker's driver has marked a replica whose names are still unknown. Without the mark, it
+        // would count as another application, and take this host's ports from its own service.
+        if endpoint.is_joining() && self.is_of_docker(id) {
+            return;
+        }
         let listeners = match check.watch.clone() {
             Some(watch) => check.judge(&watch, ip, sockets, reachable).await,
-            // Docker's driver has marked a replica whose names are still unknown.
-            None if !endpoint.is_described() && self.is_of_docker(id) => return,
             None => Listeners::Open,
         };
         let closed_since = check.closed_since.unwrap_or_else(Instant::now);

@@ -1,6 +1,7 @@
 //! A copy that a user asked for gets clients whenever it runs.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use super::commands::has_warning;
 use super::placement::{on_both, says, wait_for_status};
@@ -109,4 +110,35 @@ fn each_replica_is_listed_once_and_has_its_own_reverse_name() {
         let own = addresses(&name);
         assert!(own.contains(&address) && own.len() <= 2, "{name}: {own:?}");
     }
+}
+
+/// An engine that restarts describes its containers only when all of them run.
+#[test]
+fn replica_that_listens_before_docker_describes_it_leaves_the_port_to_its_service() {
+    let engines = two_hosts("replicas-nameless");
+    let scene = &engines.scene;
+    let [one, two] = &on_both(&engines, "shop", &file(""));
+    let server = || server_at(&scene.outside, &scene.h2.v4().to_string(), 8080);
+    one.run("weft compose up -d web").ok();
+    two.run("weft compose up -d web; docker stop shop-web-1")
+        .ok();
+    scene.lab.wait("h1 serves", 30, || server() == "h1");
+
+    let docker = "docker -H unix:///run/hidden.sock";
+    two.run(&format!(
+        "mv /run/docker.sock /run/hidden.sock; {docker} start shop-web-1"
+    ))
+    .ok();
+    let ask = format!("{docker} exec shop-web-1 probe-glibc tcp:80:localhost");
+    scene
+        .lab
+        .wait("it listens", 30, || two.run(&ask).ok().contains("h2@"));
+    let begin = Instant::now();
+    while begin.elapsed() < Duration::from_secs(2) {
+        assert_eq!(server(), "h1");
+    }
+
+    two.run("mv /run/hidden.sock /run/docker.sock; docker restart shop-web-1")
+        .ok();
+    scene.lab.wait("h2 serves", 30, || server() == "h2");
 }
