@@ -26,9 +26,9 @@ use crate::warning::joined;
 pub enum Risk {
     /// Clients use two copies, each with its own data
     SecondCopy,
-    /// The service moves to a missing or empty volume
+    /// The service moves to a missing or empty volume, or `run` gets one
     EmptyData,
-    /// The service moves to a copy that has had no clients
+    /// The service moves to a copy that has had no clients, or `run` gets one
     OldData,
     /// The service moves away from a host that does not answer
     Failover,
@@ -100,6 +100,12 @@ pub(super) fn find(planner: &Planner<'_>, plan: &Plan<'_>) -> Vec<Refusal> {
             _ => {}
         }
     }
+
+    let one_offs = plan
+        .here
+        .iter()
+        .filter(|name| plan.steps[**name].decision == Decision::OneOff);
+    found.extend(one_offs.filter_map(|name| of_one_off(planner, name, &plan.steps[*name])));
 
     let is_failover = found.iter().any(|one| one.risk == Risk::Failover);
     found.extend(of_file(planner, plan, is_failover));
@@ -244,6 +250,24 @@ fn of_move(planner: &Planner<'_>, name: &String, step: &Step) -> Vec<Refusal> {
         )));
     }
     found
+}
+
+/// The container of `run` mounts this host's volumes. What it writes there would later pass for the data.
+fn of_one_off(planner: &Planner<'_>, name: &String, step: &Step) -> Option<Refusal> {
+    let mut mounts = planner.model.data_mounts(name);
+    let mounts_data = step.has_data() && mounts.any(|mount| !mount.source.is_empty());
+    if !mounts_data || step.hosts.is_here || step.hosts.others.is_empty() {
+        return None;
+    }
+
+    let (risk, copy) = match is_filled(planner, name) {
+        true => (Risk::OldData, "a copy that is not in use"),
+        false => (Risk::EmptyData, "an empty copy"),
+    };
+    Some(risk.because(format!(
+        "the data of {name} is on {}, and the container would get {copy} here. Run the command there",
+        step.other_hosts()
+    )))
 }
 
 /// A host that joins a project must have the file of one of its hosts.

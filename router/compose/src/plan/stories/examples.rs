@@ -50,6 +50,16 @@ fn run_on_a_further_host_needs_the_file_of_the_project() {
 }
 
 #[test]
+fn run_gets_only_the_data_that_is_in_use() {
+    let mut world = started();
+    let run = |request: &mut Request<'_>| request.kind = StartKind::Run;
+    world.up_with(0, "db", run).unwrap();
+    assert_eq!(world.up_with(1, "db", run), refused([EmptyData]));
+    world.hosts[1].data.insert("db".to_owned());
+    assert_eq!(world.up_with(1, "db", run), refused([OldData]));
+}
+
+#[test]
 fn a_service_that_has_given_up_its_volume_can_get_a_second_host() {
     let mut world = started();
     world.model = file(&json!({"db": {}}));
