@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use weft_model::compose::{ContainerRow, ProjectLayout, ProjectState, ServiceOnHost};
 use weft_model::objects::{CopyState, ProjectHomes};
 use weft_model::objects::{
-    Endpoint, Liveness, Placement, ProjectPart, SERVICE_TAG_LABEL, ServiceState, query_name,
+    Endpoint, Liveness, Placement, ProjectPart, SERVICE_TAG_LABEL, ServiceState, Turn, query_name,
     service_tag,
 };
 use weft_model::placement::{Layout, Layouts, PLACEMENTS};
@@ -101,8 +101,15 @@ pub fn project_state(view: &View, project: &str, is_held: bool) -> ProjectState 
             .map(|(node, file)| (node_name(view, &node), file))
             .collect(),
     };
+    let rollout = Turn::of_rollout(project);
+    let deploying = view
+        .turns
+        .iter()
+        .filter(|(node, turn)| *turn == rollout && *node != view.me && view.answers(node));
     ProjectState {
         is_held,
+        directory: None,
+        deploying: deploying.map(|(node, _)| node_name(view, node)).collect(),
         has_other_hosts: view.members.len() > 1,
         services: services(view, project, &layout.services),
         layout,

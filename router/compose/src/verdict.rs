@@ -38,7 +38,11 @@ pub fn verdict(state: &ProjectState, service: &str, awaited: Awaited) -> Verdict
         ),
         Goal::Completed => (
             all(ServiceState::Exited(0)),
-            any(|state| matches!(state, ServiceState::Exited(status) if *status != 0)),
+            // A command on the job's host is about to run it again.
+            rows_of(state, service).any(|row| {
+                matches!(row.state, ServiceState::Exited(status) if status != 0)
+                    && !state.deploying.contains(&row.node)
+            }),
         ),
     };
     match (is_met, has_failed) {

@@ -39,6 +39,9 @@ pub struct HeldProject {
     /// Hash of the last command's file. It covers passwords, so it never leaves the host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub digest: Option<[u8; 32]>,
+    /// The directory of the last command. Containers name it too, but `down` removes them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
     /// The result of the last successful `up -d`, by service.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub versions: BTreeMap<String, HeldVersion>,
@@ -365,6 +368,12 @@ pub struct ProjectState {
     pub is_held: bool,
     /// The cluster has other members.
     pub has_other_hosts: bool,
+    /// As in [`HeldProject::directory`].
+    #[serde(default)]
+    pub directory: Option<String>,
+    /// The other hosts on which `up -d` is running.
+    #[serde(default)]
+    pub deploying: BTreeSet<Label>,
     pub services: Vec<ServiceOnHost>,
     pub layout: ProjectLayout,
 }

@@ -39,6 +39,8 @@ pub(crate) fn state(rows: &str) -> ProjectState {
     ProjectState {
         services: rows.collect(),
         is_held: false,
+        directory: None,
+        deploying: BTreeSet::new(),
         has_other_hosts: false,
         layout: ProjectLayout {
             node: "this".parse().unwrap(),

@@ -1,8 +1,11 @@
 //! Hosts and jobs that have an earlier version than another host.
 
+use std::time::Duration;
+
 use super::commands::has_warning;
 use super::faults::MIGRATED;
 use super::placement::{on_both, says, wait_for_row, wait_for_status};
+use super::updates::spawn;
 use super::{Engines, Project, two_hosts};
 
 /// Gives the first host a new image `app`.
@@ -147,6 +150,45 @@ fn new_code_waits_for_a_job_that_it_needs_through_another_service() {
     one.run("docker compose rm -f migrate").ok();
     two.run("VERSION=v2 weft compose up -d --force-recreate")
         .ok();
+}
+
+#[test]
+fn failed_job_is_awaited_while_its_host_runs_it_again() {
+    let engines = two_hosts("versions-retry");
+    let file = MIGRATED.replace("[echo, '${VERSION:-v1}']", "[sh, -c, '${JOB:-true}']");
+    let [one, two] = &on_both(&engines, "shop", &file);
+    one.run("weft compose up -d migrate").ok();
+    two.run("weft compose up -d web").ok();
+    one.run("JOB=false weft compose up -d").fails_with(1);
+    let error = two.run("JOB=false weft compose up -d").fails_with(1);
+    assert!(error.contains("has failed"), "{error}");
+
+    // The first host's command has begun, but has not reached the job.
+    let slow = r#"mkdir bin; cat >bin/docker <<END
+#!/bin/sh
+case " \$* " in *" up "*) touch waits; until test -e go; do sleep 0.1; done ;; esac
+exec $(command -v docker) "\$@"
+END
+chmod +x bin/docker"#;
+    one.run(slow).ok();
+    let lab = &engines.scene.lab;
+    let mut first = spawn(one, "PATH=$PWD/bin:$PATH weft compose up -d");
+    lab.wait("the command has begun", 30, || {
+        one.run("test -e waits").is_ok()
+    });
+    let mut second = spawn(two, "weft compose up -d");
+    lab.wait("the other one waits", 30, || {
+        second.stderr().contains("waiting for migrate")
+    });
+    one.run("touch go").ok();
+    for command in [&mut first, &mut second] {
+        assert_eq!(
+            command.wait(Duration::from_secs(60)),
+            0,
+            "{}",
+            command.stderr()
+        );
+    }
 }
 
 #[test]
