@@ -175,7 +175,7 @@ fn run_verb(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCode> {
         && let Some((project, state)) = elsewhere::report(&arguments, &compose, client)
     {
         let timeout = args.own.dependency_timeout;
-        directory::check_removal(&project, &arguments, &args.own.accept)?;
+        directory::check_removal(&project, state.as_ref(), &arguments, &args.own.accept)?;
         if let Some(state) = &state {
             elsewhere::check_reach(client, &project, &arguments, state)?;
         }

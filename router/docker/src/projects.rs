@@ -41,9 +41,12 @@ impl Driver {
 
     pub fn project_state(&self, project: &str) -> Result<ProjectState, ApiError> {
         let view = self.core.current_view()?;
-        let is_held = self
-            .state
-            .read(|state| state.projects.held().contains_key(project));
-        Ok(project_state(&view, project, is_held))
+        let held = self.state.read(|state| {
+            let held = state.projects.held().get(project);
+            held.map(|held| held.directory.clone())
+        });
+        let mut state = project_state(&view, project, held.is_some());
+        state.directory = held.flatten();
+        Ok(state)
     }
 }

@@ -29,6 +29,7 @@ use super::directory;
 use super::elsewhere::{missed_restarts, unreachable_dependencies};
 use super::exposure;
 use super::layout::Settler;
+use super::list::project_state;
 use super::orphans;
 use super::program::Compose;
 use super::update::{Prepared, Update};
@@ -164,8 +165,9 @@ impl<'a> Start<'a> {
         let running = self.services_of(moved.values().copied().filter(|owner| !owner.is_stopped));
         request.on_bridges = &self.services_of(moved.values().copied()) | &disconnected;
         request.leftovers = &request.on_bridges - &running;
+        let before = project_state(self.client, &self.model.name)?;
         request.other_directory =
-            directory::with_other_variables(&self.model.name, self.arguments)?;
+            directory::with_other_variables(&self.model.name, Some(&before), self.arguments)?;
         request.filled = filled_sources(self.model, &engine.volumes);
 
         // Containers that move must be able to start on weft too.
@@ -204,6 +206,10 @@ impl<'a> Start<'a> {
         let (plan, state) = self.settler().settle(&mut request)?;
         if !self.arguments.is_dry_run() {
             project.digest = Some(digest(self.model));
+            let own = directory::of_command(self.arguments);
+            project.directory = own
+                .and_then(|path| path.into_os_string().into_string().ok())
+                .or(before.directory);
             self.hold(project, &moved, &request)?;
             vips::reconcile(self.client, self.model, &plan.lasting())?;
         }

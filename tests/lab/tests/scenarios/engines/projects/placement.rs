@@ -532,6 +532,33 @@ fn second_directory_takes_over_a_project_only_with_the_same_variables() {
 }
 
 #[test]
+fn data_belongs_to_its_directory_and_its_host_also_after_down() {
+    let engines = two_hosts("placement-down");
+    let file = "name: shop
+services: { db: { image: server, command: '${STAGE}', volumes: ['data:/data'] } }
+volumes: { data: {} }";
+    let [live, staging] =
+        ["live", "staging"].map(|name| Project::new(&engines.scene.h1, name, file));
+    let other = Project::new(&engines.scene.h2, "live", file);
+    let run = "run --rm --entrypoint touch db /data/rows";
+    live.run(&format!(
+        "echo STAGE=live >.env; weft compose up -d; weft compose {run}"
+    ))
+    .ok();
+    other.run("echo STAGE=live >.env").ok();
+    wait_for_row(&engines, &other, "db h1 running");
+    assert_eq!(refusal(&other, run), "empty-data");
+
+    live.run("weft compose down").ok();
+    staging.run("echo STAGE=test >.env").ok();
+    for command in ["up -d", "down -v"] {
+        assert_eq!(refusal(&staging, command), "other-directory");
+    }
+    live.run("weft compose up -d; weft compose down -v").ok();
+    staging.run("weft compose up -d").ok();
+}
+
+#[test]
 fn staging_on_a_further_host_gets_no_client_into_production() {
     let engines = two_hosts("placement-clients");
     let file = "services: { web: { image: server, environment: [STAGE] } }";
