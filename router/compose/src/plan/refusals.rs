@@ -255,7 +255,9 @@ fn of_move(planner: &Planner<'_>, name: &String, step: &Step) -> Vec<Refusal> {
 /// The container of `run` mounts this host's volumes. What it writes there would later pass for the data.
 fn of_one_off(planner: &Planner<'_>, name: &String, step: &Step) -> Option<Refusal> {
     let mut mounts = planner.model.data_mounts(name);
-    let mounts_data = step.has_data() && mounts.any(|mount| !mount.source.is_empty());
+    let is_local =
+        |mount: &Mount| !mount.source.is_empty() && !planner.model.is_on_file_server(mount);
+    let mounts_data = step.has_data() && mounts.any(is_local);
     if !mounts_data || step.hosts.is_here || step.hosts.others.is_empty() {
         return None;
     }
