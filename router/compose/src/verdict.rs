@@ -41,7 +41,7 @@ pub fn verdict(state: &ProjectState, service: &str, awaited: Awaited) -> Verdict
             // A command on the job's host is about to run it again.
             rows_of(state, service).any(|row| {
                 matches!(row.state, ServiceState::Exited(status) if status != 0)
-                    && !state.deploying.contains(&row.node)
+                    && !(awaited.required && state.deploying.contains(&row.node))
             }),
         ),
     };

@@ -65,10 +65,13 @@ impl<'a> Versions<'a> {
     }
 
     fn is_unfinished(&self, job: &str) -> Result<bool> {
-        use ServiceState::{Exited, Removed, Unknown};
         let state = project_state(self.client, &self.model.name)?;
         let mut rows = rows_of(&state, job);
-        Ok(rows.any(|row| !row.local && !matches!(row.state, Exited(0) | Removed | Unknown)))
+        Ok(rows.any(|row| match row.state {
+            ServiceState::Exited(status) => status != 0,
+            ServiceState::Planned | ServiceState::Created => !row.local,
+            state => state.is_running(),
+        }))
     }
 
     /// Returns the services here that need a job.

@@ -192,6 +192,33 @@ chmod +x bin/docker"#;
 }
 
 #[test]
+fn failed_job_ends_the_commands_of_two_hosts_that_wait_for_each_other() {
+    let engines = two_hosts("versions-mutual");
+    let job = MIGRATED.replace("[echo, '${VERSION:-v1}']", "[sh, -c, '${JOB:-true}']");
+    let file = format!("{job}\n  proxy: {{ image: server, command: proxy, depends_on: [web] }}");
+    let [one, two] = &on_both(&engines, "shop", &file);
+    one.run("weft compose up -d migrate").ok();
+    two.run("weft compose up -d web").ok();
+    one.run("weft compose up -d proxy").ok();
+
+    for (job, status) in [("false", 1), ("true", 0)] {
+        for part in [one, two] {
+            part.run("weft compose down").ok();
+        }
+        wait_for_row(&engines, one, "web h2 removed");
+        let line = format!("JOB={job} weft compose up -d");
+        for mut command in [one, two].map(|part| spawn(part, &line)) {
+            let ended = command.wait(Duration::from_secs(90));
+            let text = command.stderr();
+            assert!(
+                ended == status && text.contains("has failed") == (status == 1),
+                "{text}"
+            );
+        }
+    }
+}
+
+#[test]
 fn hosts_that_build_their_own_images_update_with_the_job_s_host_first() {
     let engines = two_hosts("versions-built");
     let file = "services:
