@@ -164,8 +164,7 @@ fn failed_job_is_awaited_while_its_host_runs_it_again() {
     assert!(error.contains("has failed"), "{error}");
 
     // The first host's command has begun, but has not reached the job.
-    let slow = r#"mkdir bin; cat >bin/docker <<END
-#!/bin/sh
+    let slow = r#"mkdir bin; echo '#!/bin/sh' >bin/docker; cat >>bin/docker <<END
 case " \$* " in *" up "*) touch waits; until test -e go; do sleep 0.1; done ;; esac
 exec $(command -v docker) "\$@"
 END
@@ -205,7 +204,9 @@ fn failed_job_ends_the_commands_of_two_hosts_that_wait_for_each_other() {
         for part in [one, two] {
             part.run("weft compose down").ok();
         }
-        wait_for_row(&engines, one, "web h2 removed");
+        engines.scene.lab.wait("nothing runs", 30, || {
+            !one.run("weft compose ps").ok().contains("running")
+        });
         let line = format!("JOB={job} weft compose up -d");
         for mut command in [one, two].map(|part| spawn(part, &line)) {
             let ended = command.wait(Duration::from_secs(90));
