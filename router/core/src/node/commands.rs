@@ -45,6 +45,7 @@ pub(super) fn check_rights(command: &Command, rights: Rights) -> Result<(), Comm
         | Command::CheckPolicy(_)
         | Command::StoreBindings { .. }
         | Command::Rehearse(..)
+        | Command::CheckPublished(_)
         | Command::RevokeKey(_)
         | Command::SetMulticast(..) => (
             Rights::PUBLISH,

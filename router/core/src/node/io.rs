@@ -406,8 +406,10 @@ pub enum Command {
         only_own: bool,
     },
     /// Only check a change of a network, a service, a name or the policy, as if the earlier
-    /// changes of this rehearsal had been made.
+    /// changes of this rehearsal had been made. No other node is asked.
     Rehearse(Rehearsal, Box<Command>),
+    /// Only check that no program on another node uses the published ports of these services.
+    CheckPublished(Vec<ServiceSpec>),
     /// Forbid all hosts to serve the WireGuard device with this key.
     RevokeKey(PublicKey),
     /// Enable or disable multicast in a network.

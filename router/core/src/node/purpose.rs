@@ -5,10 +5,9 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 
-use super::io::Rehearsal;
 use crate::session::join::JoinHandle;
 use weft_model::in_use::InUse;
-use weft_model::objects::{EndpointKind, NetworkSettings, RequestedBlock, Service};
+use weft_model::objects::{EndpointKind, NetworkSettings, RequestedBlock, Service, Span};
 use weft_model::{EndpointName, NetworkName, NodeId, Now};
 
 /// An attachment that needs an address.
@@ -74,12 +73,8 @@ pub(super) enum Purpose {
     },
     /// Stores a service once all nodes have checked its published ports.
     Publish { command: u64, service: Box<Service> },
-    /// Continues a rehearsal once all nodes have checked a service's published ports.
-    Rehearse {
-        command: u64,
-        service: Box<Service>,
-        rehearsal: Rehearsal,
-    },
+    /// Answers once all nodes have checked these published ports.
+    CheckPublished { command: u64, spans: Vec<Span> },
     /// Admits a joining node once the token's issuer has counted the use.
     CountUse { handle: JoinHandle },
     /// Gives a new virtual IP to a service that shares one with another service.

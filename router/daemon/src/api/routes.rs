@@ -215,7 +215,7 @@ fn of_services(table: Table) -> Table {
         .named(
             &routes::CHECK_CHANGES,
             MAX_CHANGES_BODY,
-            |daemon, _, changes| async move { Ok(daemon.services().rehearse(changes).await) },
+            |daemon, _, changes| async move { daemon.services().rehearse(changes).await },
         )
         .named(
             &routes::MAKE_CHANGES,

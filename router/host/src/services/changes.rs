@@ -1,8 +1,11 @@
 //! Checks and makes the changes of `weft apply`.
 
+use std::collections::BTreeSet;
+
 use futures_util::{StreamExt, stream};
 use weft_core::node::{Command, Rehearsal, Reply};
 use weft_model::binding::bind_rules;
+use weft_model::objects::{Labels, ServiceSpec};
 
 use super::Services;
 use super::objects::{Change, Refusal};
@@ -12,15 +15,47 @@ use crate::policy::bindings::stored_view;
 /// Changes that wait for the disk or for other members at a time. A member checks at most twice as
 /// many ports at once.
 const MAX_CONCURRENT: usize = 32;
+/// Most ports of several services in one question to the other members.
+const MAX_PORTS: usize = 32;
+
+/// A service, with the position of its change.
+type Listed<'a> = (usize, &'a ServiceSpec);
 
 impl Services {
     /// Checks changes in their order, and makes none. Returns the first that would be refused.
-    pub async fn rehearse(&self, changes: Vec<Change>) -> Option<Refusal> {
+    pub async fn rehearse(&self, changes: Vec<Change>) -> Result<Option<Refusal>, ApiError> {
+        self.request_labels(selectors(&changes)).await?;
+
         let mut rehearsal = Rehearsal::default();
-        for (index, change) in changes.into_iter().enumerate() {
-            match self.rehearse_one(rehearsal, change).await {
+        let mut services = Vec::new();
+        let mut refused = None;
+        for (index, change) in changes.iter().enumerate() {
+            match self.rehearse_one(rehearsal, change.clone()).await {
                 Ok(next) => rehearsal = next,
-                Err(error) => return Some(refusal(index, error)),
+                Err(error) => {
+                    refused = Some(refusal(index, error));
+                    break;
+                }
+            }
+            services.extend(change.service().map(|spec| (index, spec)));
+        }
+        Ok(self.first_with_used_port(services).await.or(refused))
+    }
+
+    /// Asks the other members. Their answer names no service, so a refused group is divided.
+    async fn first_with_used_port(&self, services: Vec<Listed<'_>>) -> Option<Refusal> {
+        let check = |group: &[Listed<'_>]| {
+            let specs = group.iter().map(|(_, spec)| (*spec).clone());
+            self.core.command(Command::CheckPublished(specs.collect()))
+        };
+        for group in groups(services) {
+            if check(&group).await.is_ok() {
+                continue;
+            }
+            for (index, spec) in group {
+                if let Err(error) = check(&[(index, spec)]).await {
+                    return Some(refusal(index, error.into()));
+                }
             }
         }
         None
@@ -37,6 +72,7 @@ impl Services {
     /// Makes changes that don't depend on each other, and returns those that were refused. They
     /// share the writes to the disk and the update of the rules.
     pub async fn make(&self, changes: Vec<Change>) -> Result<Vec<Refusal>, ApiError> {
+        self.request_labels(selectors(&changes)).await?;
         let needs_rules = changes.iter().any(Change::is_of_service);
         let commands = stream::iter(changes).then(|change| self.command_for(change));
         let commands: Vec<_> = commands.collect().await;
@@ -60,12 +96,8 @@ impl Services {
             Change::CreateNetwork(spec) => Command::CreateNetwork(spec, self.in_use(&[]).await?),
             Change::RemoveNetwork(name) => Command::RemoveNetwork(name),
             Change::SetMulticast(spec) => Command::SetMulticast(spec.network, spec.multicast),
-            Change::CreateService(spec) => {
-                Command::CreateService(self.prepare_service(spec).await?)
-            }
-            Change::UpdateService(spec) => {
-                Command::UpdateService(self.prepare_service(spec).await?)
-            }
+            Change::CreateService(spec) => Command::CreateService(self.admit_service(spec).await?),
+            Change::UpdateService(spec) => Command::UpdateService(self.admit_service(spec).await?),
             Change::RemoveService(name) => Command::RemoveService(name),
             Change::AddName(spec) => Command::AddName(spec),
             Change::RemoveName(spec) => Command::RemoveName(spec.name, Some(spec.ip)),
@@ -75,6 +107,29 @@ impl Services {
             }
         })
     }
+}
+
+fn selectors(changes: &[Change]) -> BTreeSet<Labels> {
+    let services = changes.iter().filter_map(Change::service);
+    services.map(|spec| spec.selector.clone()).collect()
+}
+
+/// Divides services into groups that each fit one question.
+fn groups(services: Vec<Listed<'_>>) -> Vec<Vec<Listed<'_>>> {
+    let mut groups: Vec<Vec<Listed<'_>>> = Vec::new();
+    let mut ports = 0;
+    for one in services {
+        let own = one.1.published().count();
+        ports += own;
+        match groups.last_mut() {
+            Some(last) if ports <= MAX_PORTS => last.push(one),
+            _ => {
+                ports = own;
+                groups.push(vec![one]);
+            }
+        }
+    }
+    groups
 }
 
 fn refusal(index: usize, ApiError(cause): ApiError) -> Refusal {

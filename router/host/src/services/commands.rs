@@ -1,6 +1,7 @@
 //! Commands for services, networks and names: checks them on this host, sends them to the core, and
 //! waits for the rules.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use weft_core::node::{Command, Reply};
@@ -8,7 +9,8 @@ use weft_model::Label;
 use weft_model::binding::bind_service;
 use weft_model::in_use::InUse;
 use weft_model::objects::{
-    BoundName, MulticastSpec, NameRow, NameSpec, NetworkRow, NetworkSpec, Service, ServiceSpec,
+    BoundName, Labels, MulticastSpec, NameRow, NameSpec, NetworkRow, NetworkSpec, Service,
+    ServiceSpec,
 };
 
 use super::Services;
@@ -28,17 +30,21 @@ impl Services {
         self.finish_service(reply).await
     }
 
-    /// Binds the name of a new or changed service, checks its ports on this host, and requests the
-    /// labels that it selects.
-    pub(super) async fn prepare_service(&self, spec: ServiceSpec) -> Result<ServiceSpec, ApiError> {
+    async fn prepare_service(&self, spec: ServiceSpec) -> Result<ServiceSpec, ApiError> {
+        let spec = self.admit_service(spec).await?;
+        self.request_labels([spec.selector.clone()].into()).await?;
+        Ok(spec)
+    }
+
+    /// Binds the name of a new or changed service, and checks its ports on this host.
+    pub(super) async fn admit_service(&self, spec: ServiceSpec) -> Result<ServiceSpec, ApiError> {
         let spec = bind_service(&*self.core.current_view()?, spec).map_err(ApiError::invalid)?;
         self.publisher.admit_service(&spec).await?;
-
-        let selectors = [spec.selector.clone()].into();
-        self.containers
-            .request_labels(&self.core, selectors)
-            .await?;
         Ok(spec)
+    }
+
+    pub(super) async fn request_labels(&self, selectors: BTreeSet<Labels>) -> Result<(), ApiError> {
+        self.containers.request_labels(&self.core, selectors).await
     }
 
     pub async fn remove_service(&self, name: Label) -> Result<(), ApiError> {

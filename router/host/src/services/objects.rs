@@ -50,6 +50,14 @@ pub struct Refusal {
 }
 
 impl Change {
+    /// Returns the new or changed service.
+    pub(super) fn service(&self) -> Option<&ServiceSpec> {
+        match self {
+            Self::CreateService(spec) | Self::UpdateService(spec) => Some(spec),
+            _ => None,
+        }
+    }
+
     pub(super) fn is_of_service(&self) -> bool {
         matches!(
             self,

@@ -101,7 +101,15 @@ fn refusal_comes_before_the_first_change_also_in_a_dry_run() {
         .collect();
     let large = format!("[services.a]\nport = 1\nselect = {long:?}");
     let late = "[services.late]\npublish = '9000:80'";
+    let free = |n| format!("[services.s{n}]\npublish = '{}:80'\n", 10_000 + n);
+    let [above, below] = [0..40, 40..80].map(|range| String::from_iter(range.map(free)));
+    let among = format!("{above}{late}\n{below}[names]\ns0 = '192.0.2.1'");
     for (host, text, wanted) in [
+        (
+            &h1,
+            among.as_str(),
+            "line 83: can't publish 9000/tcp: on node h2",
+        ),
         (
             &h2,
             late,

@@ -221,6 +221,7 @@ impl Cluster {
             Command::Rehearse(rehearsal, change) => {
                 self.rehearse(now, id, rehearsal, *change, out)?;
             }
+            Command::CheckPublished(specs) => self.check_published(now, id, &specs, out),
             Command::RevokeKey(key) => self.put(now, &Object::RevokedKey(key), done, out)?,
             Command::SetMulticast(network, on) => {
                 let written = set_multicast(&network, on, time, &mut self.replica)?;
@@ -509,7 +510,7 @@ impl Cluster {
         service: Service,
         out: &mut Vec<Output>,
     ) {
-        let ports = ports_to_check(&service);
+        let ports = ports_to_check(&service.spec);
         if ports.is_empty() {
             return self.store_service(now, id, service, out);
         }

@@ -13,7 +13,7 @@ use crate::node::commands::services::{new_service, ports_to_check, updated_servi
 use crate::node::io::{Command, CommandError, Output, Rehearsal, Reply, Request};
 use crate::node::purpose::Purpose;
 use weft_model::in_use::InUse;
-use weft_model::objects::{Kind, Network, NetworkSpec, Service, label_key};
+use weft_model::objects::{Kind, Network, NetworkSpec, ServiceSpec, label_key};
 use weft_model::{ErrorKind, Now, WallMicros};
 
 impl Cluster {
@@ -35,34 +35,43 @@ impl Cluster {
         std::mem::swap(&mut *copy, &mut self.replica.catalog);
         rehearsal.catalog = Some(copy);
 
-        let Some(service) = result? else {
-            out.push(Output::Reply(id, Ok(Reply::Rehearsed(rehearsal))));
-            return Ok(());
-        };
+        result?;
+        out.push(Output::Reply(id, Ok(Reply::Rehearsed(rehearsal))));
+        Ok(())
+    }
 
-        let ports = ports_to_check(&service);
+    /// Handles [`Command::CheckPublished`].
+    pub(super) fn check_published(
+        &mut self,
+        now: Now,
+        id: u64,
+        specs: &[ServiceSpec],
+        out: &mut Vec<Output>,
+    ) {
+        let ports: Vec<_> = specs.iter().flat_map(ports_to_check).collect();
         let mut peers = self.peers.alive();
         if ports.is_empty() {
             peers.clear();
         }
-        let purpose = Purpose::Rehearse {
+        let purpose = Purpose::CheckPublished {
             command: id,
-            service: Box::new(service),
-            rehearsal,
+            spans: specs
+                .iter()
+                .flat_map(ServiceSpec::published_spans)
+                .collect(),
         };
         if let Err(purpose) = self.send_request(now, peers, &Request::Publish(ports), purpose) {
             self.conclude(now, purpose, None, out);
         }
-        Ok(())
     }
 
-    /// Changes only the catalog and `rehearsal`. Returns a new or changed service.
+    /// Changes only the catalog and `rehearsal`.
     fn try_change(
         &mut self,
         change: Command,
         time: WallMicros,
         rehearsal: &mut Rehearsal,
-    ) -> Result<Option<Service>, CommandError> {
+    ) -> Result<(), CommandError> {
         let replica = &mut self.replica;
         let mut service = None;
 
@@ -108,7 +117,7 @@ impl Cluster {
             let replica = &mut self.replica;
             replica.catalog.put_service(service, &replica.me, time)?;
         }
-        Ok(service)
+        Ok(())
     }
 
     fn try_network(

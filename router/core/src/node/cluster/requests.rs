@@ -287,7 +287,11 @@ impl Cluster {
         match purpose {
             Purpose::Publish { command, service } => match last {
                 Some((node, Answer::Held(owner))) => {
-                    let error = port_in_use(&service, &self.replica.name_of(&node), &owner);
+                    let error = port_in_use(
+                        &service.spec.published_spans(),
+                        &self.replica.name_of(&node),
+                        &owner,
+                    );
                     fail(command, error, out);
                     self.release_unused_vip(now, &service, out);
                 }
@@ -295,16 +299,12 @@ impl Cluster {
                 // report conflicts.
                 _ => self.store_service(now, command, *service, out),
             },
-            Purpose::Rehearse {
-                command,
-                service,
-                rehearsal,
-            } => {
+            Purpose::CheckPublished { command, spans } => {
                 let result = match last {
                     Some((node, Answer::Held(owner))) => {
-                        Err(port_in_use(&service, &self.replica.name_of(&node), &owner))
+                        Err(port_in_use(&spans, &self.replica.name_of(&node), &owner))
                     }
-                    _ => Ok(Reply::Rehearsed(rehearsal)),
+                    _ => Ok(Reply::Done),
                 };
                 out.push(Output::Reply(command, result));
             }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::node::io::CommandError;
 use crate::node::peers::Peers;
 use crate::node::replica::Replica;
-use weft_model::objects::{PublishedPort, Service, ServiceError, ServiceSpec};
+use weft_model::objects::{PublishedPort, Service, ServiceError, ServiceSpec, Span};
 
 /// Returns the service to create. It has no virtual IP yet.
 pub(in crate::node) fn new_service(
@@ -39,10 +39,8 @@ pub(in crate::node) fn updated_service(
 
 /// Published ports that must be free on all hosts. A port of a range need not be: it stays with its
 /// owner, and the host reports it later.
-pub(in crate::node) fn ports_to_check(service: &Service) -> Vec<PublishedPort> {
-    service
-        .spec
-        .published()
+pub(in crate::node) fn ports_to_check(spec: &ServiceSpec) -> Vec<PublishedPort> {
+    spec.published()
         .map(|(port, _)| port)
         .filter(|port| !port.is_range())
         .map(Into::into)
@@ -50,12 +48,7 @@ pub(in crate::node) fn ports_to_check(service: &Service) -> Vec<PublishedPort> {
 }
 
 /// Error for a published port that the program `owner` uses on another node.
-pub(in crate::node) fn port_in_use(
-    service: &Service,
-    node_name: &str,
-    owner: &str,
-) -> CommandError {
-    let spans = service.spec.published_spans();
+pub(in crate::node) fn port_in_use(spans: &[Span], node_name: &str, owner: &str) -> CommandError {
     let ports: Vec<String> = spans.iter().map(ToString::to_string).collect();
     // The text comes from another host: drop control characters, which could change the
     // terminal.
