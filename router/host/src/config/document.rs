@@ -39,7 +39,7 @@ pub enum Content {
 /// Returns the entries in the order of the text.
 pub fn read(text: &str) -> Result<Vec<Entry>, DocumentError> {
     let text = repaired(text);
-    entries(&text, &parse(&text)?)
+    entries(&Lines::of(&text), &parse(&text)?)
 }
 
 /// Formats a text as a TOML string.
@@ -68,7 +68,7 @@ pub(super) fn parse(text: &str) -> Result<DeTable<'_>, DocumentError> {
     DeTable::parse(text)
         .map(Spanned::into_inner)
         .map_err(|error| {
-            let line = line_number(text, error.span().map_or(0, |span| span.start));
+            let line = Lines::of(text).number(error.span().map_or(0, |span| span.start));
             let key = text
                 .lines()
                 .nth(line - 1)
@@ -81,24 +81,37 @@ pub(super) fn parse(text: &str) -> Result<DeTable<'_>, DocumentError> {
         })
 }
 
-pub(super) fn line_number(text: &str, at: usize) -> usize {
-    text[..at].matches('\n').count() + 1
+/// A text with the positions of its line breaks.
+pub(super) struct Lines<'a> {
+    text: &'a str,
+    breaks: Vec<usize>,
 }
 
-fn entries(text: &str, table: &DeTable<'_>) -> Result<Vec<Entry>, DocumentError> {
+impl<'a> Lines<'a> {
+    pub(super) fn of(text: &'a str) -> Self {
+        let breaks = text.match_indices('\n').map(|(at, _)| at).collect();
+        Self { text, breaks }
+    }
+
+    pub(super) fn number(&self, at: usize) -> usize {
+        self.breaks.partition_point(|end| *end < at) + 1
+    }
+}
+
+fn entries(lines: &Lines<'_>, table: &DeTable<'_>) -> Result<Vec<Entry>, DocumentError> {
     let mut all = Vec::new();
     for (key, value) in table {
         let content = match value.get_ref() {
-            DeValue::Table(inner) => Content::Table(entries(text, inner)?),
+            DeValue::Table(inner) => Content::Table(entries(lines, inner)?),
             DeValue::Array(items) => {
-                let items = items.iter().map(|item| plain(text, item));
+                let items = items.iter().map(|item| plain(lines, item));
                 Content::Values(items.collect::<Result<_, _>>()?)
             }
-            _ => Content::Values(vec![plain(text, value)?]),
+            _ => Content::Values(vec![plain(lines, value)?]),
         };
         all.push(Entry {
             key: key.get_ref().to_string(),
-            line: line_number(text, key.span().start),
+            line: lines.number(key.span().start),
             content,
         });
     }
@@ -107,12 +120,15 @@ fn entries(text: &str, table: &DeTable<'_>) -> Result<Vec<Entry>, DocumentError>
     Ok(all)
 }
 
-fn plain(text: &str, value: &Spanned<DeValue<'_>>) -> Result<(usize, String), DocumentError> {
-    let line = line_number(text, value.span().start);
+fn plain(
+    lines: &Lines<'_>,
+    value: &Spanned<DeValue<'_>>,
+) -> Result<(usize, String), DocumentError> {
+    let line = lines.number(value.span().start);
     match value.get_ref() {
         DeValue::String(text) if text.contains(UNREADABLE) => Err(DocumentError::Unreadable(line)),
         DeValue::String(text) => Ok((line, text.to_string())),
         DeValue::Array(_) | DeValue::Table(_) => Err(DocumentError::NotPlain(line)),
-        _ => Ok((line, text[value.span()].to_owned())),
+        _ => Ok((line, lines.text[value.span()].to_owned())),
     }
 }

@@ -11,7 +11,7 @@ use toml::de::{DeTable, DeValue};
 use weft_carrier::{MAX_QUEUES, MAX_SOURCE_PORTS};
 
 use super::allowed::{self, Allowed};
-use super::document::{self, line_number};
+use super::document::{self, Lines};
 use super::{DEFAULT_FILE, DockerUse, Options, check_range, typed};
 use crate::system::saved_text::{self, UNREADABLE};
 
@@ -174,7 +174,7 @@ impl FileConfig {
 
         let mut config = Self::default();
         let result = config.read_table(&table);
-        result.map_err(|(at, error)| anyhow!("line {}: {error}", line_number(&mended, at)))?;
+        result.map_err(|(at, error)| anyhow!("line {}: {error}", Lines::of(&mended).number(at)))?;
         Ok(config)
     }
 
