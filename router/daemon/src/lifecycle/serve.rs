@@ -25,7 +25,7 @@ use weft_host::policy::confinement;
 use weft_host::publish::PortServer;
 use weft_host::publish::proxied;
 use weft_host::reconcile::host_facts::{addresses, docker_bridge, underlay};
-use weft_host::reconcile::pace::ViewPasses;
+use weft_host::reconcile::pace::{ViewPasses, burst_pause};
 use weft_host::reconcile::vxlan;
 use weft_host::services::{connections, declared, health, least_connections, listeners, stopping};
 use weft_host::system::deadlines::Deadline;
@@ -566,9 +566,12 @@ async fn watch_view(daemon: Arc<Daemon>) {
     let publisher = daemon.publisher();
     let mut passes = daemon.core.passes();
     let mut published: Option<Arc<View>> = None;
+    let mut services = None;
     let mut kernel_passes = ViewPasses::start(daemon.kernel.clone());
 
     while let Some(view) = passes.next().await {
+        let count = view.services.len();
+        let pause = burst_pause(services.replace(count).unwrap_or(count), count);
         let is_published = published
             .as_ref()
             .is_some_and(|before| view.has_same_services(before));
@@ -576,6 +579,9 @@ async fn watch_view(daemon: Arc<Daemon>) {
             published = Some(view.clone());
         }
         kernel_passes.request(view);
+        if !pause.is_zero() {
+            tokio::time::sleep(pause).await;
+        }
     }
 }
 

@@ -23,6 +23,16 @@ const SMALL_CLUSTER: u32 = 8;
 /// Limit of the pause, unless the host is so busy that passes would still take more than a tenth of
 /// its time.
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+/// See [`burst_pause`].
+const PAUSE_PER_SERVICE: Duration = Duration::from_millis(10);
+const LONGEST_BURST_PAUSE: Duration = Duration::from_millis(300);
+
+/// Returns the pause after a pass in which the number of services has changed. If several have come
+/// or gone at once, as with `weft apply`, more follow, and each pass takes time for all of them.
+pub fn burst_pause(before: usize, now: usize) -> Duration {
+    let further = u32::try_from(before.abs_diff(now).saturating_sub(1)).unwrap_or(u32::MAX);
+    (PAUSE_PER_SERVICE * further).min(LONGEST_BURST_PAUSE)
+}
 
 /// Returns the interval of complete checks.
 pub(super) fn resync_interval(members: usize, containers: usize) -> Duration {
@@ -86,6 +96,13 @@ impl ViewPasses {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_burst_of_services_delays_the_next_pass() {
+        let pauses = [(5, 5), (5, 6), (6, 5), (0, 3), (1000, 0)];
+        let pauses = pauses.map(|(before, now)| burst_pause(before, now).as_millis());
+        assert_eq!(pauses, [0, 0, 0, 20, 300]);
+    }
 
     #[test]
     fn only_large_clusters_and_crowded_hosts_wait_longer() {
