@@ -147,7 +147,10 @@ impl Relays {
         let slots = Arc::new(Semaphore::new(max));
         let last_full = Arc::new(Mutex::new(None));
         let mut port_limits = self.port_limits.lock();
-        port_limits.retain(|_, limit| limit.slots.strong_count() > 0);
+        // A pass for each new port would take quadratic time.
+        if port_limits.len().is_power_of_two() {
+            port_limits.retain(|_, limit| limit.slots.strong_count() > 0);
+        }
         let limit = LimitInUse {
             slots: Arc::downgrade(&slots),
             last_full: last_full.clone(),
