@@ -53,6 +53,7 @@ const PROG_GET_FD_BY_ID: libc::c_long = 13;
 const MAP_GET_FD_BY_ID: libc::c_long = 14;
 const OBJ_GET_INFO: libc::c_long = 15;
 const PROG_QUERY: libc::c_long = 16;
+const MAP_LOOKUP_BATCH: libc::c_long = 24;
 /// `BPF_TCX_INGRESS`.
 const TCX_INGRESS: u32 = 46;
 /// `BPF_F_BEFORE` without another program: runs before all others.
@@ -95,6 +96,18 @@ struct Element {
     key: u64,
     value: u64,
     flags: u64,
+}
+
+/// Arguments for reading many elements.
+#[derive(Default)]
+#[repr(C)]
+struct Batch {
+    after: u64,
+    last: u64,
+    keys: u64,
+    values: u64,
+    count: u32,
+    map: u32,
 }
 
 #[derive(Default)]
@@ -262,6 +275,26 @@ impl Map {
         unsafe { bpf(MAP_LOOKUP, &mut element) }?;
         value.truncate(self.value);
         Ok(value)
+    }
+
+    /// Returns the first values of an array, one after the other. Needs Linux 5.6.
+    pub(crate) fn first_values(&self, count: usize) -> io::Result<Vec<u8>> {
+        let mut last = vec![0u8; self.key];
+        let mut keys = vec![0u8; self.key * count];
+        let mut values = vec![0u8; self.value * count];
+        let mut batch = Batch {
+            last: last.as_mut_ptr() as u64,
+            keys: keys.as_mut_ptr() as u64,
+            values: values.as_mut_ptr() as u64,
+            count: length(count)?,
+            map: self.fd.as_raw_fd() as u32,
+            ..Batch::default()
+        };
+
+        // SAFETY: the kernel writes one key to `last`, and at most `count` keys and values to the
+        // other buffers. All have that length and live until the call returns.
+        unsafe { bpf(MAP_LOOKUP_BATCH, &mut batch) }?;
+        Ok(values)
     }
 
     fn element(&self, key: &[u8]) -> Element {
