@@ -275,16 +275,11 @@ impl Model {
         needs.any(|dependency| dependency.condition == Condition::Completed)
     }
 
-    /// Whether `weft deploy` has written the file.
-    pub fn is_deployed(&self) -> bool {
-        self.source["x-weft"]["deployed"] == true
-    }
-
     /// Whether a service lacks a restart policy, and is to get one once it is known to keep running.
     /// Only the files of `weft deploy` ask for that.
     pub fn needs_restart_policy(&self, name: &str) -> bool {
         let service = &self.services[name].source;
-        self.is_deployed()
+        self.source["x-weft"]["deployed"] == true
             && service["restart"].is_null()
             && service["deploy"]["restart_policy"].is_null()
             && !self.is_job(name)

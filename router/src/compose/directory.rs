@@ -72,5 +72,7 @@ pub(super) fn of_command(arguments: &Arguments) -> Option<PathBuf> {
         (None, None) if std::env::var_os("COMPOSE_FILE").is_some() => return None,
         (None, None) => nearest_directory()?,
     };
-    fs::canonicalize(directory).ok().filter(|_| !is_restoring())
+    // `weft deploy` asks before it creates its directory.
+    let whole = fs::canonicalize(&directory).or_else(|_| std::path::absolute(&directory));
+    whole.ok().filter(|_| !is_restoring())
 }

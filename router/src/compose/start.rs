@@ -166,10 +166,8 @@ impl<'a> Start<'a> {
         request.on_bridges = &self.services_of(moved.values().copied()) | &disconnected;
         request.leftovers = &request.on_bridges - &running;
         let before = project_state(self.client, &self.model.name)?;
-        // `weft deploy` has its own refusals, which come before it sends anything.
-        let stored = Some(&before).filter(|_| !self.model.is_deployed());
         request.other_directory =
-            directory::with_other_variables(&self.model.name, stored, self.arguments)?;
+            directory::with_other_variables(&self.model.name, Some(&before), self.arguments)?;
         request.filled = filled_sources(self.model, &engine.volumes);
 
         // Containers that move must be able to start on weft too.

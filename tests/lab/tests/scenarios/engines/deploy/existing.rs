@@ -42,7 +42,7 @@ fn project_keeps_its_directory_its_data_and_its_image() {
     let moving = "weft deploy --env-file production.env -f elsewhere.yml";
     fails(
         &site.sh(moving),
-        &["/root/shop/data", "--accept empty-data"],
+        &["/root/shop/data", "--accept other-directory,empty-data"],
     );
     h1.sh("cd /root/shop; weft compose down").ok();
     fails(
@@ -72,4 +72,30 @@ fn project_keeps_its_directory_its_data_and_its_image() {
     );
     site.deploy("--env-file production.env --accept host-file");
     h1.sh("grep urgent /root/shop/compose.yaml.old").ok();
+}
+
+#[test]
+fn volume_of_a_project_that_is_down_is_taken_over_only_with_consent() {
+    let site = Site::<1>::new("deploy-down");
+    let [h1] = &site.servers;
+    let file = FILE.replace("./data:", "data:") + "volumes: { data: {} }";
+    h1.has_image("base", "production", 80);
+    h1.write("/root/shop/compose.yaml", &file);
+    h1.write("/root/shop/.env", "PASSWORD=production");
+    h1.sh("cd /root/shop; weft compose up -d; docker exec shop-db-1 touch /data/rows; weft compose down").ok();
+    site.write("compose.yaml", &file);
+    site.write(".env", "PASSWORD=staging");
+
+    for command in ["weft deploy --dry-run", "weft deploy"] {
+        fails(
+            &site.sh(command),
+            &["/root/shop", "--accept other-directory"],
+        );
+    }
+    h1.sh("test ! -e /srv/weft/shop").ok();
+
+    site.deploy("--accept other-directory");
+    h1.sh("docker exec shop-db-1 test -e /data/rows").ok();
+    site.sh("weft --on h1 compose -p shop down").ok();
+    site.deploy("");
 }
