@@ -19,14 +19,14 @@ fn project_keeps_its_directory_its_data_and_its_image() {
     let site = Site::<1>::new("deploy-existing");
     let [h1] = &site.servers;
     h1.has_image("base", "production", 80);
-    h1.write("/root/shop/docker-compose.yml", FILE);
-    h1.write("/root/shop/.env", "PASSWORD=production");
-    h1.sh("cd /root/shop; weft compose up -d; echo order >data/rows")
+    h1.write("/srv/apps/shop/docker-compose.yml", FILE);
+    h1.write("/srv/apps/shop/.env", "PASSWORD=production");
+    h1.sh("cd /srv/apps/shop; weft compose up -d; echo order >data/rows")
         .ok();
     site.write("docker-compose.yml", FILE);
 
     let before = site.starts();
-    let refusal = ["/root/shop", "./.env", "--accept host-file"];
+    let refusal = ["/srv/apps/shop", "./.env", "--accept host-file"];
     fails(&site.sh("weft deploy"), &refusal);
     site.write(".env", "PASSWORD=laptop");
     fails(&site.sh("weft deploy"), &refusal);
@@ -42,20 +42,20 @@ fn project_keeps_its_directory_its_data_and_its_image() {
     let moving = "weft deploy --env-file production.env -f elsewhere.yml";
     fails(
         &site.sh(moving),
-        &["/root/shop/data", "--accept other-directory,empty-data"],
+        &["/srv/apps/shop/data", "--accept other-directory,empty-data"],
     );
-    h1.sh("cd /root/shop; weft compose down").ok();
+    h1.sh("cd /srv/apps/shop; weft compose down").ok();
     fails(
         &site.sh("weft deploy --env-file production.env"),
         &["x-weft: { directory"],
     );
-    h1.sh("cd /root/shop; weft compose up -d").ok();
+    h1.sh("cd /srv/apps/shop; weft compose up -d").ok();
 
     let report = site.deploy("--env-file production.env");
-    assert_eq!(report["hosts"][0]["directory"], "/root/shop");
+    assert_eq!(report["hosts"][0]["directory"], "/srv/apps/shop");
     let read = "docker exec shop-db-1 sh -c 'echo $PASSWORD; cat /data/rows'
         docker inspect -f '{{index .Config.Cmd 3}} {{.HostConfig.RestartPolicy.Name}}' shop-db-1
-        cd /root/shop; cat .env; echo; ls | xargs";
+        cd /srv/apps/shop; cat .env; echo; ls | xargs";
     let expected = "production\norder\nproduction unless-stopped\nPASSWORD=production\ncompose.yaml data docker-compose.yml.old";
     assert_eq!(h1.sh(read).ok(), expected);
     let policy = h1
@@ -64,14 +64,14 @@ fn project_keeps_its_directory_its_data_and_its_image() {
     assert!(["", "no"].contains(&policy.as_str()), "{policy}");
 
     site.deploy("--env-file production.env");
-    h1.sh("echo '# urgent repair' >>/root/shop/compose.yaml")
+    h1.sh("echo '# urgent repair' >>/srv/apps/shop/compose.yaml")
         .ok();
     fails(
         &site.sh("weft deploy --env-file production.env"),
         &["./compose.yaml"],
     );
     site.deploy("--env-file production.env --accept host-file");
-    h1.sh("grep urgent /root/shop/compose.yaml.old").ok();
+    h1.sh("grep urgent /srv/apps/shop/compose.yaml.old").ok();
 }
 
 #[test]
@@ -80,16 +80,16 @@ fn volume_of_a_project_that_is_down_is_taken_over_only_with_consent() {
     let [h1] = &site.servers;
     let file = FILE.replace("./data:", "data:") + "volumes: { data: {} }";
     h1.has_image("base", "production", 80);
-    h1.write("/root/shop/compose.yaml", &file);
-    h1.write("/root/shop/.env", "PASSWORD=production");
-    h1.sh("cd /root/shop; weft compose up -d; docker exec shop-db-1 touch /data/rows; weft compose down").ok();
+    h1.write("/srv/apps/shop/compose.yaml", &file);
+    h1.write("/srv/apps/shop/.env", "PASSWORD=production");
+    h1.sh("cd /srv/apps/shop; weft compose up -d; docker exec shop-db-1 touch /data/rows; weft compose down").ok();
     site.write("compose.yaml", &file);
     site.write(".env", "PASSWORD=staging");
 
     for command in ["weft deploy --dry-run", "weft deploy"] {
         fails(
             &site.sh(command),
-            &["/root/shop", "--accept other-directory"],
+            &["/srv/apps/shop", "--accept other-directory"],
         );
     }
     h1.sh("test ! -e /srv/weft/shop").ok();
