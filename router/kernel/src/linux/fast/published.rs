@@ -252,11 +252,12 @@ impl Installed {
             .as_ref()
             .is_some_and(|reached| reached.is_subset(&usable))
         {
-            // The programs keep writing, so each used line is read again just before its change.
+            // The programs keep writing, so each line is read again just before its change.
             let all = self.flows.first_values(LINES)?;
             let lines = (0u32..).zip(all.as_chunks::<LINE>().0);
             let used = lines.filter(|(_, line)| **line != [0; LINE]);
-            for line in used.map(|(number, _)| number.to_ne_bytes()) {
+            let outdated = used.filter(|(_, line)| only_to(*line, &usable).is_some());
+            for line in outdated.map(|(number, _)| number.to_ne_bytes()) {
                 if let Some(left) = only_to(&self.flows.get(&line)?, &usable) {
                     self.flows.put(&line, &left)?;
                 }
