@@ -32,6 +32,7 @@ pub mod multicast;
 pub mod name_server;
 pub mod packets;
 pub mod policy;
+mod portions;
 pub mod publish;
 pub mod reconcile;
 pub mod resolved;

@@ -19,6 +19,7 @@ use weft_model::{ErrorKind, NodeId};
 use super::Containers;
 use crate::core_thread::Core;
 use crate::error::ApiError;
+use crate::portions::divide;
 
 /// How long a request counts. By then, the command has stored its rule or service, or has ended.
 const LIFETIME: Duration = Duration::from_secs(30);
@@ -138,20 +139,10 @@ impl Containers {
 
 /// Divides selectors into lists that each fit one question.
 fn portions(selectors: BTreeSet<Labels>) -> Vec<Vec<Labels>> {
-    let mut portions: Vec<Vec<Labels>> = Vec::new();
-    let mut size = 0;
-    for selector in selectors {
-        let json = serde_json::to_vec(&selector).expect("plain data with string keys");
-        size += json.len() + 1;
-        match portions.last_mut() {
-            Some(last) if size <= MAX_DIAGNOSTICS - QUESTION_OVERHEAD => last.push(selector),
-            _ => {
-                size = json.len() + 1;
-                portions.push(vec![selector]);
-            }
-        }
-    }
-    portions
+    divide(selectors, MAX_DIAGNOSTICS - QUESTION_OVERHEAD, |selector| {
+        let json = serde_json::to_vec(selector).expect("plain data with string keys");
+        json.len() + 1
+    })
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use super::Services;
 use super::objects::{Change, Refusal};
 use crate::error::{ApiError, unexpected};
 use crate::policy::bindings::stored_view;
+use crate::portions::divide;
 
 /// Changes that wait for the disk or for other members at a time. A member checks at most twice as
 /// many ports at once.
@@ -48,7 +49,7 @@ impl Services {
             let specs = group.iter().map(|(_, spec)| (*spec).clone());
             self.core.command(Command::CheckPublished(specs.collect()))
         };
-        for group in groups(services) {
+        for group in divide(services, MAX_PORTS, |(_, spec)| spec.published().count()) {
             if check(&group).await.is_ok() {
                 continue;
             }
@@ -112,24 +113,6 @@ impl Services {
 fn selectors(changes: &[Change]) -> BTreeSet<Labels> {
     let services = changes.iter().filter_map(Change::service);
     services.map(|spec| spec.selector.clone()).collect()
-}
-
-/// Divides services into groups that each fit one question.
-fn groups(services: Vec<Listed<'_>>) -> Vec<Vec<Listed<'_>>> {
-    let mut groups: Vec<Vec<Listed<'_>>> = Vec::new();
-    let mut ports = 0;
-    for one in services {
-        let own = one.1.published().count();
-        ports += own;
-        match groups.last_mut() {
-            Some(last) if ports <= MAX_PORTS => last.push(one),
-            _ => {
-                ports = own;
-                groups.push(vec![one]);
-            }
-        }
-    }
-    groups
 }
 
 fn refusal(index: usize, ApiError(cause): ApiError) -> Refusal {
