@@ -177,8 +177,8 @@ fn check_rules(
 
 /// Returns the changes that this run has made.
 ///
-/// A step can fail because another run was faster, so a failure leads to a new plan. The second
-/// failure of a step ends the run. Nothing is undone, because another run may rely on it.
+/// A step can fail because another run was faster, so a failure leads to a new plan. A step that
+/// has failed twice and is still needed ends the run. Nothing is undone, because another run may rely on it.
 fn execute(
     mut steps: Vec<Step>,
     send: impl Fn(&[Step]) -> Result<Vec<Refusal>>,
@@ -205,8 +205,13 @@ fn execute(
             continue;
         }
 
-        let is_first_failure = failed.iter().all(|one| !failed_before.contains(&one.step));
-        let Some(Ok(next)) = is_first_failure.then(&replan) else {
+        let next = replan().ok();
+        let needed: BTreeSet<String> = next.iter().flatten().map(Step::summary).collect();
+        let mut repeated = failed
+            .iter()
+            .filter(|one| failed_before.contains(&one.step));
+        let is_stuck = repeated.any(|one| needed.contains(&one.step));
+        let Some(next) = next.filter(|_| !is_stuck) else {
             let remaining = steps.iter().flat_map(Step::describe).collect();
             return Err(Stopped {
                 applied,
@@ -216,7 +221,6 @@ fn execute(
         };
 
         // A request can also fail after the daemon has stored its change.
-        let needed: BTreeSet<String> = next.iter().map(Step::summary).collect();
         for Failure { step, cause } in failed {
             if !needed.contains(&step) {
                 eprintln!("weft: note: {step} is no longer needed; the answer was: {cause}");

@@ -123,6 +123,13 @@ fn failed_step_ends_the_run_only_if_a_new_plan_needs_it() {
     let applied = execute(steps.clone(), send, || Ok(steps[2..].to_vec())).unwrap();
     assert_eq!(applied, ["network create a", "dns add nas 192.0.2.1"]);
 
+    // The other run ends only after the first new plan.
+    let first = std::cell::Cell::new(1);
+    let late = execute(steps.clone(), send, || {
+        Ok(steps[first.replace(2)..].to_vec())
+    });
+    assert_eq!(late.unwrap(), applied);
+
     let stopped = execute(steps.clone(), send, || Ok(steps[1..].to_vec())).unwrap_err();
     assert_eq!(
         progress_text(&stopped),
