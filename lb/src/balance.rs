@@ -63,10 +63,14 @@ impl Balance {
             .chain(self.fallbacks.iter().flatten().copied())
     }
 
-    /// Whether all connections of a client belong together.
     pub(crate) fn keeps_clients(&self) -> bool {
-        self.affinity_secs.is_some() || self.scheduler == Scheduler::Source
+        keeps_clients(self.scheduler, self.affinity_secs)
     }
+}
+
+/// Whether all connections of a client belong together.
+fn keeps_clients(scheduler: Scheduler, affinity_secs: Option<u32>) -> bool {
+    affinity_secs.is_some() || scheduler == Scheduler::Source
 }
 
 /// The inputs for the frontends of one service.
@@ -95,12 +99,21 @@ impl Balancer<'_> {
             service,
             now,
         } = self;
+        let selected = view.selected(service);
+        let settings = service.scheduling(&selected);
+        let affinity_secs = service.affinity_secs();
+        let scheduler = match settings.scheduler.unwrap_or_default() {
+            // A new backend must not take the clients of others.
+            Scheduler::Hash if affinity_secs.is_some() => Scheduler::Source,
+            scheduler => scheduler,
+        };
+
         let is_suspected = |endpoint: &Endpoint| {
             let backend = BackendAddr::new(endpoint.ip, target);
             let has_failed =
                 port == BackendPort::Tcp(target) && local.retries.suspected.contains(&backend);
             let is_lossy = port != BackendPort::Udp && view.lossy.contains(&endpoint.node);
-            (has_failed || is_lossy) && !known.is_some_and(Balance::keeps_clients)
+            (has_failed || is_lossy) && !keeps_clients(scheduler, affinity_secs)
         };
         let backends = view.backends_at(service, port, is_suspected);
         let mut shares = shares::shares(view, local, service, &backends.chosen);
@@ -108,8 +121,6 @@ impl Balancer<'_> {
             return None;
         }
 
-        let selected = view.selected(service);
-        let settings = service.scheduling(&selected);
         // A moment of silence or suspicion does not make a backend new. Nor does a closed port
         // other than this one keep it from getting warm.
         let is_warming = |e: &&Endpoint| match view.health_of(service, e).result.condition {
@@ -149,12 +160,6 @@ impl Balancer<'_> {
             .filter(|rank| port != BackendPort::Udp && !rank.is_empty())
             .collect();
 
-        let affinity_secs = service.affinity_secs();
-        let scheduler = match settings.scheduler.unwrap_or_default() {
-            // A new backend must not take the clients of others.
-            Scheduler::Hash if affinity_secs.is_some() => Scheduler::Source,
-            scheduler => scheduler,
-        };
         let with_same_table = known.filter(|known| {
             known.shares == shares
                 && known.scheduler == scheduler

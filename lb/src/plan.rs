@@ -1,7 +1,8 @@
 //! The balancer's plan for this host, as comparable data: the kernel is only updated if the plan
 //! changes.
 
-use std::collections::btree_map::Entry;
+mod touched;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -9,12 +10,10 @@ use std::time::Instant;
 
 use weft_model::host::{Bypass, LocalFacts, Publishing};
 use weft_model::nftables::Family;
-use weft_model::objects::{
-    ForwardedPorts, Liveness, Published, PublishedAt, Service, ServiceKey, Span,
-};
+use weft_model::objects::{ForwardedPorts, Published, PublishedAt, Service, ServiceKey, Span};
 use weft_model::ports::PortTable;
-use weft_model::view::{View, changed_services};
-use weft_model::{AddressPlan, NodeId, PeerNumber, Proto};
+use weft_model::view::View;
+use weft_model::{AddressPlan, PeerNumber, Proto};
 
 use crate::balance::{Balance, Balancer};
 use crate::frontend::Frontend;
@@ -98,29 +97,6 @@ pub struct PreviousPlan<'a> {
     pub local: &'a LocalFacts,
     /// The time of the next plan.
     pub now: Moment,
-}
-
-impl PreviousPlan<'_> {
-    /// Whether an unchanged service still has the same backends.
-    fn has_same_backends(&self, view: &View, local: &LocalFacts) -> bool {
-        let before = self.view;
-        let same_view = before.endpoints == view.endpoints
-            && before.draining == view.draining
-            && before.networks == view.networks
-            && before.distances == view.distances
-            && before.lossy == view.lossy
-            && member_states(before).eq(member_states(view));
-        let same_host = self.local.host_addrs == local.host_addrs
-            && self.local.own_networks == local.own_networks
-            && self.local.retries.suspected == local.retries.suspected;
-        same_view && same_host && !self.plan.is_due(self.now.instant)
-    }
-}
-
-/// Returns the properties of members that affect the choice of backends.
-fn member_states(view: &View) -> impl Iterator<Item = (NodeId, Liveness, &[IpAddr])> {
-    let members = view.members.iter();
-    members.map(|member| (member.id, member.liveness, &member.host_addrs[..]))
 }
 
 /// Like [`plan`], but reuses the unchanged parts of a previous plan.
@@ -335,95 +311,38 @@ fn services(
     local: &LocalFacts,
     last: Option<PreviousPlan>,
 ) -> BTreeMap<Frontend, Arc<Balance>> {
-    if let Some(found) = last.and_then(|last| amended(view, local, last)) {
-        return found;
-    }
-
+    let touched = last.and_then(|last| touched::frontends(view, local, last));
     let mut found = BTreeMap::new();
+    if let Some((last, touched)) = last.zip(touched.as_ref()) {
+        found.clone_from(&last.plan.services);
+        for at in touched {
+            found.remove(at);
+        }
+    }
+
     for service in view.balanced() {
-        add(&mut found, view, local, service, last);
-    }
-    found
-}
+        let balancer = Balancer {
+            view,
+            local,
+            service,
+            now: last.map(|last| last.now),
+        };
+        for forwarded in forwarded_ports(service) {
+            let at = frontend(service, forwarded);
+            let is_touched = touched.as_ref().is_none_or(|all| all.contains(&at));
+            if !is_touched || found.contains_key(&at) {
+                continue;
+            }
 
-/// Updates the previous plan's frontends for services that have changed. Returns `None` if other
-/// changes may matter.
-fn amended(
-    view: &View,
-    local: &LocalFacts,
-    last: PreviousPlan,
-) -> Option<BTreeMap<Frontend, Arc<Balance>>> {
-    let is_like_before =
-        last.has_same_backends(view, local) && last.view.container_ports == view.container_ports;
-    if !is_like_before {
-        return None;
-    }
-
-    let changed = changed_services(&last.view.services, &view.services);
-    let both = changed.iter().flat_map(|(old, new)| [*old, *new]);
-    let vips: BTreeSet<Ipv4Addr> = both.flatten().map(|service| service.vip).collect();
-    if vips.is_empty() {
-        return Some(last.plan.services.clone());
-    }
-
-    // If two services share an address, a change of one may affect the other.
-    if is_any_shared(last.view, &vips) || is_any_shared(view, &vips) {
-        return None;
-    }
-
-    let mut found = last.plan.services.clone();
-    for (old, new) in changed {
-        if let Some(service) = old {
-            for forwarded in forwarded_ports(service) {
-                found.remove(&frontend(service, forwarded));
+            let known = last.and_then(|last| last.plan.services.get(&at));
+            if let Some(balance) = balancer.balance(at, forwarded, known.map(Arc::as_ref)) {
+                // Later comparisons are fast if an unchanged balance is the same object.
+                let unchanged = known.filter(|known| ***known == balance).cloned();
+                found.insert(at, unchanged.unwrap_or_else(|| Arc::new(balance)));
             }
         }
-        if let Some(service) = new {
-            add(&mut found, view, local, service, Some(last));
-        }
     }
-    Some(found)
-}
-
-/// Whether two services have the same one of these VIPs.
-fn is_any_shared(view: &View, vips: &BTreeSet<Ipv4Addr>) -> bool {
-    let mut seen = BTreeSet::new();
-    for service in view.balanced().filter(|s| vips.contains(&s.vip)) {
-        let is_first = seen.insert(service.vip);
-        if !is_first {
-            return true;
-        }
-    }
-    false
-}
-
-/// Adds a service's frontends, unless another service already has them.
-fn add(
-    found: &mut BTreeMap<Frontend, Arc<Balance>>,
-    view: &View,
-    local: &LocalFacts,
-    service: &Service,
-    last: Option<PreviousPlan>,
-) {
-    let balancer = Balancer {
-        view,
-        local,
-        service,
-        now: last.map(|last| last.now),
-    };
-    for forwarded in forwarded_ports(service) {
-        let at = frontend(service, forwarded);
-        let Entry::Vacant(entry) = found.entry(at) else {
-            continue;
-        };
-
-        let known = last.and_then(|last| last.plan.services.get(&at));
-        if let Some(balance) = balancer.balance(at, forwarded, known.map(Arc::as_ref)) {
-            // Later comparisons are fast if an unchanged balance is the same object.
-            let unchanged = known.filter(|known| ***known == balance).cloned();
-            entry.insert(unchanged.unwrap_or_else(|| Arc::new(balance)));
-        }
-    }
+    found
 }
 
 fn published(table: &PortTable<'_>) -> BTreeMap<Published, Frontend> {

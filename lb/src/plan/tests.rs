@@ -2,10 +2,10 @@ use std::net::Ipv4Addr;
 
 use weft_model::carrier::{Seal, VxlanPeer, VxlanView};
 use weft_model::objects::{
-    Choice, ClosedPorts, Endpoint, EndpointKind, Member, Obstacle, Prefer, ServicePort,
+    Choice, ClosedPorts, Endpoint, EndpointKind, Liveness, Member, Obstacle, Prefer, ServicePort,
     ServiceSpec, WEIGHT_LABEL,
 };
-use weft_model::{ClusterId, EndpointId, Generation, Label};
+use weft_model::{ClusterId, EndpointId, Generation, Label, NodeId};
 
 use super::*;
 use crate::{host_fragment, netns_fragment};
@@ -27,7 +27,7 @@ fn member(n: u8, number: u16) -> Member {
     }
 }
 
-fn endpoint(node: u8, kind: EndpointKind, name: &str, last: u8) -> Endpoint {
+pub(super) fn endpoint(node: u8, kind: EndpointKind, name: &str, last: u8) -> Endpoint {
     Endpoint {
         id: EndpointId([last; 8]),
         node: NodeId([node; 32]),
@@ -40,18 +40,18 @@ fn endpoint(node: u8, kind: EndpointKind, name: &str, last: u8) -> Endpoint {
     }
 }
 
-fn port(proto: Proto, port: u16, publish: &[(Option<IpAddr>, u16)]) -> ServicePort {
+pub(super) fn port(proto: Proto, port: u16, publish: &[(Option<IpAddr>, u16)]) -> ServicePort {
     let unpublished = ServicePort::new(proto, port).to(port + 1000);
     let publish = publish.iter();
     publish.fold(unpublished, |port, (addr, at)| port.published(*addr, *at))
 }
 
-fn service(name: &str, last: u8, ports: Vec<ServicePort>) -> Arc<Service> {
+pub(super) fn service(name: &str, last: u8, ports: Vec<ServicePort>) -> Arc<Service> {
     let spec = ServiceSpec::new(label(name), ports);
     Arc::new(spec.at([10, 47, 0, last].into()))
 }
 
-fn view() -> View {
+pub(super) fn view() -> View {
     use EndpointKind::{Container, Host};
     let cluster = ClusterId([0xab; 16]);
     let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &cluster).unwrap();
@@ -79,7 +79,7 @@ fn view() -> View {
     }
 }
 
-fn local(view: &View) -> LocalFacts {
+pub(super) fn local(view: &View) -> LocalFacts {
     LocalFacts {
         host_addrs: vec!["192.0.2.1".parse().unwrap(), "2001:db8::1".parse().unwrap()],
         ipv6: true,
@@ -87,7 +87,7 @@ fn local(view: &View) -> LocalFacts {
     }
 }
 
-fn moment(instant: Instant) -> Moment {
+pub(super) fn moment(instant: Instant) -> Moment {
     Moment {
         instant,
         wall: weft_model::WallMicros(0),
@@ -195,42 +195,6 @@ fn a_port_claimed_by_two_services_belongs_to_the_first_by_name() {
     );
     assert_eq!(after.in_service_table(), before.in_service_table());
     assert_eq!(after.in_service_table().len(), 2);
-}
-
-#[test]
-fn an_incremental_plan_equals_a_complete_one() {
-    let mut steps = vec![view()];
-    let mut change = |change: &dyn Fn(&mut View)| {
-        let mut next = steps.last().unwrap().clone();
-        change(&mut next);
-        steps.push(next);
-    };
-    let web = || vec![port(Proto::Tcp, 80, &[])];
-    change(&|view| view.services.push(service("z-last", 77, web())));
-    // A service that comes first in the order of names takes the address, and returns it.
-    change(&|view| view.services.insert(0, service("a-first", 77, web())));
-    change(&|view| drop(view.services.remove(0)));
-    change(&|view| {
-        Arc::make_mut(&mut view.services[0])
-            .spec
-            .ports
-            .extend(web())
-    });
-    change(&|view| view.members[1].liveness = Liveness::Down);
-    change(&|view| drop(view.endpoints.pop()));
-    change(&|view| view.services.clear());
-    for two in steps.windows(2) {
-        let [one, next] = two else { unreachable!() };
-        let (here, there) = (local(one), local(next));
-        let last = plan(one, &here);
-        let made = PreviousPlan {
-            plan: &last,
-            view: one,
-            local: &here,
-            now: moment(Instant::now()),
-        };
-        assert_eq!(next_plan(next, &there, Some(made)), plan(next, &there));
-    }
 }
 
 #[test]
