@@ -2,6 +2,7 @@
 //! user's own SSH client.
 
 use std::net::{Ipv4Addr, TcpListener};
+use std::ops::Range;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, bail};
@@ -14,6 +15,9 @@ use crate::remote::PROGRAMS;
 const NOT_FOUND: i32 = 127;
 /// Exit status of ssh if the connection failed. It has printed the reason.
 const SSH_FAILED: i32 = 255;
+/// The host's kernel gives ports from 32768 on to its programs and connections, and Kubernetes uses
+/// those from 30000 on.
+const PORTS: Range<u16> = 20_000..30_000;
 
 /// Runs weft as root. sudo may ask for a password, because there is a terminal.
 const THERE: &str = r#"for weft in "$@" $(command -v weft); do [ -x $weft ] && break; done
@@ -37,8 +41,9 @@ pub(crate) fn serve_on(host: &str, port: Option<u16>) -> anyhow::Result<ExitCode
 
 /// Both ends use the same port, so that the address printed by the remote host is valid here.
 fn free_port() -> anyhow::Result<u16> {
-    let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-    Ok(free.local_addr()?.port())
+    let mut ports = (0..100).map(|_| rand::random_range(PORTS));
+    let free = ports.find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok());
+    free.context("can't listen on 127.0.0.1; choose a port with --port")
 }
 
 fn words(host: &str, port: u16) -> anyhow::Result<Vec<String>> {

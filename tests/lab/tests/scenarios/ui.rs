@@ -130,6 +130,14 @@ fn a_laptop_sees_the_page_by_ssh() {
     ))
     .ok();
 
+    // Programs of the host have all ports that the laptop's kernel would choose.
+    let range = "net.ipv4.ip_local_port_range=40000 40007";
+    laptop.host().run(&["sysctl", "-w", range]).ok();
+    let _listeners = Vec::from_iter((40000..=40007).map(|port| {
+        let port = port.to_string();
+        h1.host().spawn_tool(&port, &["serve", "--port", &port])
+    }));
+
     let plain = format!("ssh -tt -L 6784:127.0.0.1:6784 root@{at} weft ui --port 6784");
     for command in [format!("{weft} ui --on ops@{at}"), plain] {
         let start = format!("{command} >/tmp/said 2>&1 </dev/null & echo $!");
