@@ -121,10 +121,13 @@ fn open_page(lab: &Lab, laptop: &Laptop, script: &str) {
         &format!("{} >ui.log 2>&1 </dev/null &", script.trim()),
     )
     .ok();
-    let fetch = "curl --fail --silent --max-time 3 $(grep -o 'http://127.0.0.1:[0-9]*/' ui.log)";
-    lab.wait("the laptop gets the page", 30, || {
-        paste(laptop, fetch).stdout.contains("<title>")
+    let fetch = "cat ui.log; curl -fsS -m 3 $(grep -o 'http://127.0.0.1:[0-9]*/' ui.log)";
+    let mut printed = String::new();
+    let has_page = lab.becomes_true(30, || {
+        printed = paste(laptop, fetch).stdout;
+        printed.contains("<title>")
     });
+    assert!(has_page, "{script}{printed}");
 }
 
 #[test]
