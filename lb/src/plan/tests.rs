@@ -10,7 +10,7 @@ use weft_model::{ClusterId, EndpointId, Generation, Label, NodeId};
 use super::*;
 use crate::{host_fragment, netns_fragment};
 
-fn label(text: &str) -> Label {
+pub(super) fn label(text: &str) -> Label {
     Label::parse(text).unwrap()
 }
 

@@ -62,11 +62,12 @@ fn both<T>(changes: Vec<Change<T>>) -> impl Iterator<Item = T> {
 fn has_same_hosts(view: &View, local: &LocalFacts, last: PreviousPlan) -> bool {
     let before = last.view;
     let same_view = before.draining == view.draining
-        && before.networks == view.networks
+        && network_bounds(before).eq(network_bounds(view))
         && before.distances == view.distances
         && before.lossy == view.lossy
         && member_states(before).eq(member_states(view));
     let same_host = last.local.host_addrs == local.host_addrs
+        && last.local.host_ip == local.host_ip
         && last.local.own_networks == local.own_networks
         && last.local.retries.suspected == local.retries.suspected;
     same_view && same_host && !last.plan.is_due(last.now.instant)
@@ -76,6 +77,12 @@ fn has_same_hosts(view: &View, local: &LocalFacts, last: PreviousPlan) -> bool {
 fn member_states(view: &View) -> impl Iterator<Item = (NodeId, Liveness, &[IpAddr])> {
     let members = view.members.iter();
     members.map(|member| (member.id, member.liveness, &member.host_addrs[..]))
+}
+
+/// Like [`member_states`], for networks. Their counts of addresses change with each container.
+fn network_bounds(view: &View) -> impl Iterator<Item = impl PartialEq> {
+    let networks = view.networks.iter();
+    networks.map(|network| (&network.name, network.net, &network.also, network.internal))
 }
 
 #[cfg(test)]
