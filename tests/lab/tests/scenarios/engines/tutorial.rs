@@ -127,7 +127,8 @@ fn open_page(lab: &Lab, laptop: &Laptop, script: &str) {
         printed = paste(laptop, fetch).stdout;
         printed.contains("<title>")
     });
-    assert!(has_page, "{script}{printed}");
+    let login = "ps -ef; timeout 20 ssh -v root@host1 'ss -tanp; systemctl --failed'";
+    assert!(has_page, "{printed}{}", paste(laptop, login));
 }
 
 #[test]
