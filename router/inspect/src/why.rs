@@ -184,7 +184,7 @@ impl Tracer {
         if let Ok(Sender::Outside(ip)) = parties::sender(&view, &request.from)
             && view.lan_at(ip).is_none()
         {
-            verdict::note_stand_in(&mut why, ip);
+            verdict::note_stand_in(&mut why, ip, trace.limiting_host.as_deref());
         }
         if let Some(shared) = parties::shared_sender(&view, &request.from) {
             why.text += &format!("; {}", shared.advice());

@@ -81,6 +81,7 @@ pub(super) async fn apply(publisher: &Publisher, view: &View, trace: &mut Trace)
         }
         (Some(Access::Limited | Access::Unknown), Some(tester), Some(begins)) => {
             (begins.node, begins.check.endpoint) = (arrival.node, tester);
+            trace.limiting_host = Some(node_name(view, &arrival.node).to_string());
         }
         _ => {}
     }

@@ -37,6 +37,8 @@ pub(super) struct Trace {
     pub(super) pod_ends: Vec<PodEnd>,
     /// The published port at which the client arrives from outside, if it does.
     pub(super) arrival: Option<Arrival>,
+    /// The host of that port, if its firewall may admit only some clients.
+    pub(super) limiting_host: Option<String>,
     /// Whether a host's program uses that host's own published port, so that the daemon relays.
     pub(super) is_relayed: bool,
 }

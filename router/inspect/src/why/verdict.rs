@@ -17,9 +17,16 @@ pub(super) struct Question {
     pub(crate) to: String,
 }
 
-/// Says what a test proves that another host made in place of an outside client.
-pub(super) fn note_stand_in(why: &mut Why, client: IpAddr) {
-    if why
+/// Says what a test proves that another host made in place of an outside client. `limiting` is the
+/// port's host, if its firewall may admit only some clients.
+pub(super) fn note_stand_in(why: &mut Why, client: IpAddr, limiting: Option<&str>) {
+    if let Some(host) = limiting.filter(|_| why.works) {
+        why.works = false;
+        why.text = format!(
+            "unknown whether {client} reaches the port: it answers on {host}, but the firewall \
+             there may admit only some clients; connect from {client} to find out"
+        );
+    } else if why
         .steps
         .iter()
         .any(|step| step.step == Stage::Probe.name())

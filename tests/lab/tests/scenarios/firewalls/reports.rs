@@ -42,6 +42,13 @@ fn commands_name_a_closed_port_and_the_command_that_opens_it() {
     let why = h2.weft(&["why", &stranger.v4().to_string(), &to]);
     assert!(!why.is_ok() && why.stdout.contains("firewall"), "{why}");
 
+    ufw.run("ufw allow from 203.0.113.200 to any port 8080 proto tcp");
+    lab.wait("weft does not claim that the stranger gets in", 20, || {
+        let why = h2.weft(&["why", &stranger.v4().to_string(), &to]);
+        !why.is_ok() && why.stdout.contains("unknown whether")
+    });
+    assert_eq!(server(&stranger, "tcp", &to), "");
+
     ufw.run(command.lines().next().unwrap());
     leads_to(&lab, &stranger, &to, "web");
     assert_eq!(readiness(&h2, "8080").0, 0);
