@@ -3,6 +3,7 @@
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::ops::Range;
+use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, bail};
@@ -11,32 +12,21 @@ use weft_model::shell::quoted;
 
 use crate::remote::PROGRAMS;
 
-/// Exit status of a shell if the program does not exist.
-const NOT_FOUND: i32 = 127;
-/// Exit status of ssh if the connection failed. It has printed the reason.
-const SSH_FAILED: i32 = 255;
 /// The host's kernel gives ports from 32768 on to its programs and connections, and Kubernetes uses
 /// those from 30000 on.
 const PORTS: Range<u16> = 20_000..30_000;
 
 /// Runs weft as root. sudo may ask for a password, because there is a terminal.
-const THERE: &str = r#"for weft in "$@" $(command -v weft); do [ -x $weft ] && break; done
+const THERE: &str = r#"missing=$1; shift
+for weft in "$@" $(command -v weft); do [ -x $weft ] && break; done
+[ -x $weft ] || { echo "$missing" >&2; exit 1; }
 if [ "$(id -u)" = 0 ]; then exec $weft ui --port $0; else exec sudo $weft ui --port $0; fi"#;
 
+/// Becomes ssh, so that each signal that ends the command also closes the page.
 pub(crate) fn serve_on(host: &str, port: Option<u16>) -> anyhow::Result<ExitCode> {
     let port = port.map_or_else(free_port, Ok)?;
-    let status = Command::new("ssh").args(words(host, port)?).status();
-    let status = status.context("can't run ssh: is the package openssh-client installed?")?;
-
-    match status.code() {
-        Some(0) => Ok(ExitCode::SUCCESS),
-        Some(NOT_FOUND) => bail!(
-            "weft is not installed on {host}: {}",
-            command!("weft up --on {}", host)
-        ),
-        Some(SSH_FAILED) => bail!("the connection to {host} failed"),
-        _ => Ok(ExitCode::FAILURE),
-    }
+    let error = Command::new("ssh").args(words(host, port)?).exec();
+    Err(error).context("can't run ssh: is the package openssh-client installed?")
 }
 
 /// Both ends use the same port, so that the address printed by the remote host is valid here.
@@ -52,7 +42,13 @@ fn words(host: &str, port: u16) -> anyhow::Result<Vec<String>> {
     }
 
     let forward = format!("127.0.0.1:{port}:127.0.0.1:{port}");
-    let there = format!("sh -c {} {port} {PROGRAMS}", quoted(THERE));
+    let install = command!("weft up --on {}", host);
+    let missing = format!("weft: weft is not installed on {host}: {install}");
+    let there = format!(
+        "sh -c {} {port} {} {PROGRAMS}",
+        quoted(THERE),
+        quoted(&missing)
+    );
     let words = [
         "-o",
         "ExitOnForwardFailure=yes",

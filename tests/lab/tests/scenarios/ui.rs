@@ -122,8 +122,8 @@ fn a_laptop_sees_the_page_by_ssh() {
     let (weft, at) = (Host::binary("weft"), h1.host().v4());
     let none = laptop.run(&[&weft, "ui", "--on", &format!("root@{at}")]);
     assert!(
-        none.fails_with(1).contains("weft up --on"),
-        "it is not there"
+        none.code == 1 && none.stdout.contains("weft up --on"),
+        "{none}"
     );
     h1.sh(&format!(
         "install {weft} /usr/local/bin/weft && weft up --esp never"
@@ -155,8 +155,8 @@ fn a_laptop_sees_the_page_by_ssh() {
         );
         let seen = laptop.sh(&ask).json();
         assert_eq!(seen["nodes"][0]["name"], "h1", "{seen}");
-        // The command ends with the connection.
-        laptop.sh(&format!("pkill -P {pid} || kill {pid}")).ok();
+        // The host's command ends with the laptop's.
+        laptop.sh(&format!("kill {pid}")).ok();
         lab.wait("nobody listens there any more", 30, || {
             let port = page.trim_end_matches('/').rsplit(':').next().unwrap();
             !h1.sh("ss -Hltn")
