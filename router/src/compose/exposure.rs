@@ -96,7 +96,7 @@ pub(super) fn check_move<'a>(
         for Restriction { place, verdict } in answer.hosts.into_values().flatten() {
             if verdict.is_stricter_than_bridge() {
                 let allow = verdict.allow.unwrap_or_default();
-                lines.push(format!("  {place} of {name}; to open it: {allow}"));
+                lines.push(format!("{place} of {name} (to open it: {allow})"));
             }
         }
     }
@@ -104,9 +104,9 @@ pub(super) fn check_move<'a>(
     anyhow::ensure!(
         lines.is_empty(),
         "nothing was changed: Docker opens these ports past this host's firewall, which would \
-         close them on weft:\n{}\nOpen the ports that outside clients need. To let the firewall \
+         close them on weft: {}. Open the ports that outside clients need. To let the firewall \
          close the others: weft compose --close-ports ...",
-        lines.join("\n")
+        lines.join(", ")
     );
     Ok(())
 }
