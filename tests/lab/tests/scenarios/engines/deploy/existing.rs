@@ -99,3 +99,42 @@ fn volume_of_a_project_that_is_down_is_taken_over_only_with_consent() {
     site.sh("weft --on h1 compose -p shop down").ok();
     site.deploy("");
 }
+
+/// The steps of "A project that already runs" in docs/deploy.md.
+#[test]
+fn project_of_plain_compose_spreads_to_two_hosts_without_a_refusal() {
+    let site = Site::<2>::new("deploy-takeover");
+    let [h1, h2] = &site.servers;
+    let plain = "
+services:
+  db:
+    image: base
+    stop_signal: SIGKILL
+    volumes: ['data:/data']
+  web:
+    image: base
+    stop_signal: SIGKILL
+    ports: ['8080:80']
+volumes: { data: {} }
+";
+    h1.has_image("base", "production", 80);
+    h1.write("/srv/apps/shop/compose.yaml", plain);
+    h1.sh("cd /srv/apps/shop; docker compose up -d; docker exec shop-db-1 touch /data/rows")
+        .ok();
+
+    let constraint = "deploy: { placement: { constraints: [node.hostname == h1] } }";
+    let edited = plain
+        .replace("services:", "x-weft: { hosts: [h1, h2] }\nservices:")
+        .replace("  db:", &format!("  db:\n    {constraint}"))
+        .replace("  web:", "  web:\n    deploy: { mode: global }");
+    h1.write("/srv/apps/shop/compose.yaml", &edited);
+    h1.sh("cd /srv/apps/shop; weft compose up -d").ok();
+    site.write("compose.yaml", &edited);
+    site.sh("weft deploy --dry-run").ok();
+    site.deploy("");
+
+    h1.sh("docker exec shop-db-1 test -e /data/rows").ok();
+    let names = "docker ps --format '{{.Names}}' | sort | xargs";
+    assert_eq!(h1.sh(names).ok(), "shop-db-1 shop-web-1");
+    assert_eq!(h2.sh(names).ok(), "shop-web-1");
+}
