@@ -8,6 +8,8 @@ use super::gets;
 
 /// Longest time in seconds that a restart of weft may delay a request.
 const MAX_SILENCE: f64 = 1.0;
+/// A restart can lose a few packets. If one of them is a SYN, Linux repeats it only after this time.
+const SYN_TIMEOUT: f64 = 1.0;
 
 /// 800 queries per second, each from a new socket, and a connection after every fourth.
 pub(super) fn check_many_queries(cluster: &Cluster) {
@@ -110,7 +112,11 @@ pub(super) fn check_rollout(cluster: &Cluster, start_rollout: impl FnOnce()) {
         eprintln!("restart: {line}");
         let client: Value = serde_json::from_str(line).unwrap();
         assert!(client["error"].is_null(), "{line}");
-        assert!(client["slowest"].as_f64().unwrap() < MAX_SILENCE, "{line}");
+        let limit = match client["name"] == "new service" {
+            true => SYN_TIMEOUT + MAX_SILENCE,
+            false => MAX_SILENCE,
+        };
+        assert!(client["slowest"].as_f64().unwrap() < limit, "{line}");
     }
 }
 
