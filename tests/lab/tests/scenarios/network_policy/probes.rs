@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, Shutdown, SocketAddr};
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
@@ -47,8 +47,12 @@ impl Site {
             (listeners, udp, [Domain::IPV4, Domain::IPV6].map(raw))
         });
         let (listeners, udp, sctp) = sockets.unwrap();
+        // weft reports a server that leaves connections waiting, also between the rounds of probes.
         for listener in &listeners {
             listener.listen(1024).unwrap();
+            listener.set_nonblocking(false).unwrap();
+            let listener = listener.try_clone().unwrap();
+            std::thread::spawn(move || while listener.accept().is_ok() {});
         }
         Self {
             netns,
@@ -76,16 +80,21 @@ impl Site {
     }
 
     fn receive(&self, tags: &mut BTreeSet<u32>) {
-        for listener in &self.listeners {
-            while listener.accept().is_ok() {}
-        }
-
         let mut buffer = [0; 1500];
         for mut socket in self.udp.iter().chain(&self.sctp) {
             while let Ok(length) = socket.read(&mut buffer) {
                 let tag = buffer[..length].last_chunk();
                 tags.extend(tag.map(|tag| u32::from_be_bytes(*tag)));
             }
+        }
+    }
+}
+
+impl Drop for Site {
+    /// Ends the threads that accept.
+    fn drop(&mut self) {
+        for listener in &self.listeners {
+            let _ = listener.shutdown(Shutdown::Both);
         }
     }
 }
