@@ -180,11 +180,13 @@ impl Tracer {
         {
             step.text = with_own_names(&view, &step.text);
         }
-        let mut why = verdict::verdict(&question, steps, rtt);
+        let limiting_host = trace.limiting_host.as_deref();
+        let mut why = verdict::verdict(&question, steps, rtt, limiting_host);
         if let Ok(Sender::Outside(ip)) = parties::sender(&view, &request.from)
             && view.lan_at(ip).is_none()
+            && limiting_host.is_none()
         {
-            verdict::note_stand_in(&mut why, ip, trace.limiting_host.as_deref());
+            verdict::note_stand_in(&mut why, ip);
         }
         if let Some(shared) = parties::shared_sender(&view, &request.from) {
             why.text += &format!("; {}", shared.advice());

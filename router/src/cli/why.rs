@@ -29,8 +29,8 @@ Examples:
   weft why shop/web-0 db.shop.svc:5432
                                  from a pod to a service of Kubernetes, with its NetworkPolicy
 
-Exit status: 0 if it works, and 1 if it does not or if that is unknown. The last lines then say
-what is broken, where, and how to fix it.")]
+Exit status: 0 if it works, and 1 if it does not or if that is unknown. For a fault, the last
+lines say what is broken, where, and how to fix it.")]
 pub(crate) struct WhyArgs {
     /// Client: a container, host or address
     #[arg(value_name = "A")]

@@ -33,7 +33,7 @@ pub(super) fn explain(view: &View, request: &WhyRequest) -> Option<Why> {
         Ok(_) => return None,
         Err(fault) => {
             let step = fault.at(Stage::Name, CLUSTER);
-            return Some(verdict(&question, vec![step], None));
+            return Some(verdict(&question, vec![step], None, None));
         }
     };
     if !is_group(group) {
@@ -56,7 +56,7 @@ pub(super) fn explain(view: &View, request: &WhyRequest) -> Option<Why> {
                 text,
             }
         }
-        Err(fault) => verdict(&question, vec![fault.at(Stage::Reach, CLUSTER)], None),
+        Err(fault) => verdict(&question, vec![fault.at(Stage::Reach, CLUSTER)], None, None),
     })
 }
 

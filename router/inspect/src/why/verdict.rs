@@ -17,16 +17,9 @@ pub(super) struct Question {
     pub(crate) to: String,
 }
 
-/// Says what a test proves that another host made in place of an outside client. `limiting` is the
-/// port's host, if its firewall may admit only some clients.
-pub(super) fn note_stand_in(why: &mut Why, client: IpAddr, limiting: Option<&str>) {
-    if let Some(host) = limiting.filter(|_| why.works) {
-        why.works = false;
-        why.text = format!(
-            "unknown whether {client} reaches the port: it answers on {host}, but the firewall \
-             there may admit only some clients; connect from {client} to find out"
-        );
-    } else if why
+/// Says what a test proves that another host made in place of an outside client.
+pub(super) fn note_stand_in(why: &mut Why, client: IpAddr) {
+    if why
         .steps
         .iter()
         .any(|step| step.step == Stage::Probe.name())
@@ -39,8 +32,13 @@ pub(super) fn note_stand_in(why: &mut Why, client: IpAddr, limiting: Option<&str
 }
 
 /// Finds the first fault among the steps. `rtt_micros`: round-trip time of the test packet, if it
-/// was answered.
-pub(super) fn verdict(question: &Question, mut steps: Vec<Step>, rtt_micros: Option<u64>) -> Why {
+/// was answered. `limiting_host`: a host whose firewall may reject the client, but not the test.
+pub(super) fn verdict(
+    question: &Question,
+    mut steps: Vec<Step>,
+    rtt_micros: Option<u64>,
+    limiting_host: Option<&str>,
+) -> Why {
     steps.sort_by_key(|step| Stage::of_step(&step.step));
     let probe = steps.iter().find(|step| step.step == Stage::Probe.name());
     let gets_through = probe.is_some_and(|step| step.ok);
@@ -53,16 +51,20 @@ pub(super) fn verdict(question: &Question, mut steps: Vec<Step>, rtt_micros: Opt
 
     let Question { from, to } = question;
     let took = rtt_micros.map(Duration::from_micros);
-    let text = match (&fault, took) {
-        (Some(fault), _) => {
+    let text = match (&fault, limiting_host.filter(|_| works), took) {
+        (Some(fault), ..) => {
             format!(
                 "{from} does not reach {to}: {}: {}",
                 fault.place, fault.text
             )
         }
-        (None, Some(took)) => format!("{from} reaches {to}, in {}", millis(took)),
-        (None, None) if works => format!("{from} reaches {to}"),
-        (None, None) => format!("not tested whether {from} reaches {to}"),
+        (None, Some(host), _) => format!(
+            "unknown whether {from} reaches {to}: the firewall of {host} may admit only some \
+             clients, so connect from {from} to find out"
+        ),
+        (None, None, Some(took)) => format!("{from} reaches {to}, in {}", millis(took)),
+        (None, None, None) if works => format!("{from} reaches {to}"),
+        (None, None, None) => format!("not tested whether {from} reaches {to}"),
     };
 
     // The connection works, but something else may be wrong.
@@ -75,7 +77,7 @@ pub(super) fn verdict(question: &Question, mut steps: Vec<Step>, rtt_micros: Opt
 
     let fault = fault.unwrap_or_else(|| Stage::Probe.fine("", ""));
     Why {
-        works,
+        works: works && limiting_host.is_none(),
         place: (!fault.ok).then_some(fault.place),
         fault: fault.fault,
         since: fault.since,
@@ -110,7 +112,7 @@ mod tests {
             from: "client".to_owned(),
             to: "db:80".to_owned(),
         };
-        verdict(&question, steps, rtt)
+        verdict(&question, steps, rtt, None)
     }
 
     fn refused() -> Step {
