@@ -307,7 +307,7 @@ fn of_file(planner: &Planner<'_>, plan: &Plan<'_>, is_failover: bool) -> Option<
         }
         None if is_failover => return None,
         None => format!(
-            "{hosts} does not answer, so it is unknown whether the project of this name there has the same file"
+            "{hosts} does not answer or has an older weft, so it is unknown whether the project of this name there has the same file"
         ),
     };
     Some(Risk::OtherFile.because(format!(
