@@ -16,6 +16,8 @@ story=(
 # It comes last, because it causes denials.
 [[ $module != selinux ]] || story+=(status_names_the_missing_module)
 
+declare -A upgraded_at
+
 machines_boot_with_the_security_module() {
     both wait_for_boot
     on h1 'uname -r; docker --version'
@@ -27,7 +29,7 @@ machines_boot_with_the_security_module() {
 
 packages_form_a_cluster() {
     install_package h1 "$old_package"
-    install_package h2 "$package"
+    install_package h2 "$old_package"
     on h1 'weft up'
     on h1 'weft token' | on h2 'umask 077; cat >token; weft up --join @token'
     use_carrier udp never
@@ -39,6 +41,9 @@ project_runs_across_both_releases() {
     seq --format 'secret order %g' 50000 >"$work/orders"
     on h1 'docker exec -i shop-db-1 sh -c "cat >/data/orders"' <"$work/orders"
     on h2 'weft compose up -d web'
+    # A service gets no new host while the releases differ.
+    upgraded_at[h2]=$(on h2 'date +%s')
+    install_package h2 "$package"
     check_project 'udp port 6783'
 }
 
@@ -46,7 +51,7 @@ upgrade_breaks_no_connection() {
     local connection
     exec {connection}<>"/dev/tcp/${ipv4[h1]}/7007"
     check_echo "$connection"
-    upgraded_at=$(on h1 'date +%s')
+    upgraded_at[h1]=$(on h1 'date +%s')
     install_package h1 "$package"
     on h1 'cmp /usr/bin/weft "/proc/$(systemctl show --value --property MainPID weft)/exe"'
     check_echo "$connection"
@@ -86,12 +91,13 @@ purge_leaves_nothing() {
 }
 
 kernels_report_no_fault_or_denial() {
+    local host
     expect '' "$({ console h1 && console h2; } | grep -aE 'csum failure|WARNING:|\bBUG\b|Oops|general protection fault')"
     both save_journal
     expect '' "$(grep -ha 'apparmor="DENIED"' "$work"/*.journal)"
     # 0.6.0 passes its sockets on to nft, which SELinux denies.
-    on h1 "journalctl --no-pager --since @$upgraded_at" >"$work/h1.upgraded"
-    expect '' "$(grep -haE 'avc: +denied.*(weft|"nft")' "$work"/{h1.upgraded,h2.journal})"
+    for host in h1 h2; do on "$host" "journalctl --no-pager --since @${upgraded_at[$host]}" >"$work/$host.upgraded"; done
+    expect '' "$(grep -haE 'avc: +denied.*(weft|"nft")' "$work"/*.upgraded)"
 }
 
 status_names_the_missing_module() {
