@@ -65,7 +65,7 @@ fn removing_a_dead_host_frees_its_addresses() {
     let y = h2.serve_with("y", &["--ip", &old.to_string()]);
     assert_eq!(y.ip(), old);
     let z = h1.serve("z", &[]);
-    assert!(z.pings(&old.to_string()));
+    lab.wait("the address answers", 20, || z.pings(&old.to_string()));
     // Its key is revoked: when it returns, the network rejects it and tells it why.
     h3.reconnect();
     lab.wait("it says so", 30, || {
@@ -83,7 +83,7 @@ fn a_removed_host_loses_access_at_once() {
     let lab = Lab::new("evicted");
     let [h1, h2, h3] = lab.trio();
     let (x, y) = (h3.serve("x", &[]), h1.serve("y", &[]));
-    assert!(x.pings(&y.ip().to_string()));
+    lab.wait("they talk", 20, || x.pings(&y.ip().to_string()));
     h2.weft(&["node", "rm", "h3"]).ok();
     lab.wait("it says so", 10, || {
         h3.weft(&["status"])
@@ -108,7 +108,9 @@ fn one_of_two_hosts_needs_force_to_take_the_other_s_addresses() {
     h1.isolate();
     lab.wait("it is down", 20, || h2.alive() == 1);
     let error = h2.weft(&["node", "rm", "h1"]).fails_with(1);
-    assert!(error.contains("weft node rm h1 --force"), "{error}");
+    for part in ["too few of its voters", "weft node rm h1 --force"] {
+        assert!(error.contains(part), "{error}");
+    }
     assert_ne!(unowned(&h2), 0);
     let status = h2.weft(&["status"]).stdout;
     assert!(

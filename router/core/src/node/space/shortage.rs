@@ -109,19 +109,19 @@ impl Space {
             .iter()
             .map(|id| replica.name_of(id))
             .collect();
-        let reason = if names.is_empty() {
-            "no other node knows which addresses it granted".to_owned()
+        let reason = if names.len() < missing.needed {
+            "too few of its voters are left for a majority".to_owned()
         } else {
             format!(
-                "{} of these nodes must agree and did not answer: {}",
+                "{} of these nodes must agree and did not answer: {}. The addresses are free once \
+                 those nodes are back",
                 missing.needed,
                 names.join(", ")
             )
         };
         format!(
             "{name} is removed and its key is void, but its addresses are still blocked: \
-             {reason}. They are free once those nodes are back. If {name} is destroyed, free them \
-             now: {}",
+             {reason}. If {name} is destroyed, free them now: {}",
             command!("weft node rm {} --force", name)
         )
     }
