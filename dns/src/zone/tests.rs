@@ -25,6 +25,7 @@ fn member(n: u8, name: &str, liveness: Liveness) -> Member {
         prefixes: Vec::new(),
         host_addrs: Vec::new(),
         mtu: None,
+        voters: 1,
     }
 }
 

@@ -24,6 +24,7 @@ fn member(n: u8, number: u16) -> Member {
         prefixes: Vec::new(),
         host_addrs: Vec::new(),
         mtu: None,
+        voters: 1,
     }
 }
 

@@ -114,6 +114,7 @@ pub fn nodes(view: &View) -> Vec<NodeRow> {
             too_old: view.is_too_old(&member.id),
             me: member.id == view.me,
             prefixes: member.prefixes.clone(),
+            voters: Some(member.voters),
             host_addrs: member.host_addrs.clone(),
             nat_addrs: view.nat_addresses(member),
             draining: view.draining.contains(&member.id),

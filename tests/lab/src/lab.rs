@@ -432,7 +432,24 @@ impl Lab {
         first.up(&[]);
         rest.iter().for_each(|h| h.join(first));
         self.wait_members(hosts);
+        self.wait_voters(hosts);
         self.profile.renew_leases(self, hosts);
+    }
+
+    /// Waits until a majority could free the addresses of each host. A new host records its voters
+    /// a moment after it has seen them alive.
+    pub fn wait_voters(&self, hosts: &[Host]) {
+        if hosts.len() < 3 {
+            return;
+        }
+        for host in hosts {
+            let what = format!("{} knows three voters of each node", host.name());
+            self.wait(&what, 30, || {
+                let rows = host.weft(&["node", "ls", "--json"]).json();
+                let mut rows = rows.as_array().into_iter().flatten();
+                rows.all(|row| row["voters"].as_u64().is_none_or(|voters| voters >= 3))
+            });
+        }
     }
 
     /// Waits until each of `hosts` sees exactly these alive. Over ESP, also waits until they use it.
@@ -451,6 +468,17 @@ impl Lab {
     #[track_caller]
     pub fn wait(&self, what: &str, secs: u64, condition: impl FnMut() -> bool) {
         assert!(self.becomes_true(secs, condition), "it never came: {what}");
+    }
+
+    /// Like [`Self::wait`], and returns the first result.
+    #[track_caller]
+    pub fn wait_for<T>(&self, what: &str, secs: u64, mut attempt: impl FnMut() -> Option<T>) -> T {
+        let mut result = None;
+        self.wait(what, secs, || {
+            result = attempt();
+            result.is_some()
+        });
+        result.expect("the wait has ended")
     }
 
     /// Polls `condition` for as long as `patient` allows. Returns whether it became true.

@@ -259,6 +259,8 @@ pub(super) fn members(
                 let known = peers.membership().generation_of(&member.id);
                 known.unwrap_or_default()
             };
+            let sets = replica.catalog.sets_of(&member.id);
+            let newest = sets.max_by_key(|set| set.version);
 
             Member {
                 id: member.id,
@@ -269,6 +271,7 @@ pub(super) fn members(
                 prefixes: prefixes.remove(&member.id).unwrap_or_default(),
                 host_addrs: info.map(|info| info.host_addrs.clone()).unwrap_or_default(),
                 mtu: session.and_then(inner_mtu).or(without_session),
+                voters: newest.map_or(1, |set| set.voters.len()),
             }
         })
         .collect();

@@ -30,6 +30,7 @@ pub(crate) fn own(up: &[u8], down: &[u8]) -> Own {
         too_old: false,
         me: *member == up[0],
         prefixes: Vec::new(),
+        voters: None,
         host_addrs: Vec::new(),
         nat_addrs: Vec::new(),
         draining: false,

@@ -188,6 +188,7 @@ mod tests {
                 prefixes: vec![prefix.parse().unwrap()],
                 host_addrs: Vec::new(),
                 mtu: None,
+                voters: 1,
             });
         }
         view

@@ -187,6 +187,7 @@ mod tests {
             prefixes: Vec::new(),
             host_addrs: Vec::new(),
             mtu: None,
+            voters: 1,
         }
     }
 

@@ -17,6 +17,7 @@ fn member(id: u8, number: u16, liveness: Liveness, prefixes: &[&str]) -> Member 
         prefixes: prefixes.iter().map(|p| p.parse().unwrap()).collect(),
         host_addrs: vec![],
         mtu: (number != 0).then_some(1200),
+        voters: 1,
     }
 }
 

@@ -38,6 +38,7 @@ fn member(n: u8, number: PeerNumber) -> Member {
         prefixes: Vec::new(),
         host_addrs: Vec::new(),
         mtu: None,
+        voters: 1,
     }
 }
 

@@ -351,6 +351,7 @@ pub(crate) fn member(id: u8, number: u16, prefixes: &[&str]) -> Member {
         prefixes: prefixes.iter().map(|p| p.parse().unwrap()).collect(),
         host_addrs: vec![],
         mtu: (number != 0).then_some(1400),
+        voters: 1,
     }
 }
 

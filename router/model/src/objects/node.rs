@@ -142,6 +142,8 @@ pub struct Member {
     /// Size of the largest inner packet to the node in bytes, IP header included. `None` for this
     /// host, or without a path.
     pub mtu: Option<u16>,
+    /// Number of nodes that vote on its addresses, including itself.
+    pub voters: usize,
 }
 
 impl Member {
@@ -156,6 +158,7 @@ impl Member {
             prefixes: Vec::new(),
             host_addrs: Vec::new(),
             mtu: None,
+            voters: 1,
         }
     }
 }
@@ -176,6 +179,9 @@ pub struct NodeRow {
     pub me: bool,
     /// The node's parts of the range.
     pub prefixes: Vec<Ipv4Net>,
+    /// Number of nodes that vote on these parts, including itself. 0.7.0 doesn't report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub voters: Option<usize>,
     /// Addresses of the host.
     pub host_addrs: Vec<IpAddr>,
     /// Public addresses that lead to the host through a NAT.

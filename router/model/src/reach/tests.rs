@@ -25,6 +25,7 @@ fn member(n: u8) -> Member {
         prefixes: vec![format!("10.32.{n}.0/24").parse().unwrap()],
         host_addrs: vec![[192, 0, 2, n].into()],
         mtu: None,
+        voters: 1,
     }
 }
 

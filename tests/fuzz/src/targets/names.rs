@@ -45,6 +45,7 @@ fn view() -> View {
             prefixes: Vec::new(),
             host_addrs: Vec::new(),
             mtu: None,
+            voters: 1,
         }],
         endpoints,
         services: vec![

@@ -14,6 +14,7 @@ fn with_two_workers(lab: &Lab) -> [Host; 3] {
         worker.join_with(&hosts[0].token(&["--worker"])).ok();
     }
     lab.wait_members(&hosts);
+    lab.wait_voters(&hosts);
     hosts
 }
 
@@ -76,7 +77,9 @@ fn a_stolen_host_is_removed_without_its_approval_and_up_says_so_there() {
             .fails_with(1)
             .contains("h1 removed this node")
     );
-    assert_eq!(h3.status()["warnings"].as_array().unwrap().len(), 1);
+    lab.wait("that is the only warning", 20, || {
+        h3.status()["warnings"].as_array().unwrap().len() == 1
+    });
     assert!(!h3.weft(&["reset"]).stderr.contains("node rm"));
 
     h2.weft(&["down"]).ok();

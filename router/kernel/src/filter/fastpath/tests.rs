@@ -22,6 +22,7 @@ fn member(id: u8, liveness: Liveness, prefix: &str) -> Member {
         prefixes: vec![prefix.parse().unwrap()],
         host_addrs: vec![],
         mtu: Some(1439),
+        voters: 1,
     }
 }
 

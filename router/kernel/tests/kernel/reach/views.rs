@@ -207,6 +207,7 @@ fn member(n: u8) -> Member {
         prefixes: (32..48).map(part).collect(),
         host_addrs: addresses(n).to_vec(),
         mtu: None,
+        voters: 1,
     }
 }
 

@@ -96,6 +96,7 @@ impl Cluster {
                 prefixes: Vec::new(),
                 host_addrs: vec![address(host)],
                 mtu: None,
+                voters: 1,
             });
             view.endpoints.push(Endpoint {
                 kind: EndpointKind::Host,
