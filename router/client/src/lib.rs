@@ -351,7 +351,7 @@ impl Client {
             Some(cause) => ClientError::Stuck(cause),
             None => ClientError::Timeout {
                 process: pid.map_or(String::new(), |pid| format!(" (pid {pid})")),
-                seconds: after.as_secs_f64(),
+                seconds: (after.as_secs_f64() * 10.0).round() / 10.0,
             },
         }
     }
