@@ -26,13 +26,13 @@ pub(crate) fn ports(list: &PortList) -> String {
     text
 }
 
-/// Returns the commands that open ports in firewalls, one line each.
+/// Returns the commands that open ports in firewalls, one line each. A list of clients is deliberate.
 fn advice(list: &PortList) -> String {
     let mut hosts: BTreeMap<_, Vec<&str>> = BTreeMap::new();
     for row in &list.ports {
         let place = row.publication.ports.at(row.publication.address);
         for (host, verdict) in row.verdicts() {
-            if let Some(command) = &verdict.allow {
+            if let Some(command) = verdict.allow.as_ref().filter(|_| !verdict.is_limited()) {
                 hosts.entry((place, command)).or_default().push(host);
             }
         }

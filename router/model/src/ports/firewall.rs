@@ -67,12 +67,23 @@ pub struct Verdict {
 }
 
 impl Verdict {
+    pub const OPEN: Self = Self {
+        ipv4: Some(Access::Open),
+        ipv6: Some(Access::Open),
+        allow: None,
+    };
+
     fn versions(&self) -> impl Iterator<Item = Access> {
         self.ipv4.into_iter().chain(self.ipv6)
     }
 
     pub fn is_open(&self) -> bool {
         self.versions().all(|access| access == Access::Open)
+    }
+
+    /// Whether the administrator has listed the clients.
+    pub fn is_limited(&self) -> bool {
+        self.versions().any(|access| access == Access::Limited)
     }
 
     pub fn is_closed(&self) -> bool {
