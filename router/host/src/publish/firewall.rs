@@ -95,7 +95,7 @@ impl Publisher {
     }
 
     /// Returns the verdict of a member's firewall on a port that it serves at this address. Returns
-    /// `None` if the port is open, or the member does not answer.
+    /// `None` if the member does not tell.
     pub async fn verdict_on(
         &self,
         view: &View,
@@ -108,7 +108,7 @@ impl Publisher {
         found.retain(|Restriction { place, .. }| {
             place.ports.shared(&port).is_some() && place.address.is_none_or(|at| at == address)
         });
-        Some(found.pop()?.verdict)
+        Some(found.pop().map_or(Verdict::OPEN, |found| found.verdict))
     }
 
     /// Returns what the firewalls would do with an application's ports.

@@ -60,7 +60,9 @@ pub(super) async fn apply(publisher: &Publisher, view: &View, trace: &mut Trace)
         return;
     };
     let verdict = publisher.verdict_on(view, arrival.node, arrival.address, arrival.port);
+    let host = node_name(view, &arrival.node).to_string();
     let Some(verdict) = verdict.await else {
+        trace.limiting_host = arrival.tester.map(|_| host);
         return;
     };
 
@@ -70,7 +72,6 @@ pub(super) async fn apply(publisher: &Publisher, view: &View, trace: &mut Trace)
     };
     match (access, arrival.tester, trace.queries.first_mut()) {
         (Some(Access::Closed), ..) => {
-            let host = node_name(view, &arrival.node).to_string();
             let fault = Fault::HostFirewall {
                 port: arrival.port.to_string(),
                 host: host.clone(),
@@ -81,7 +82,7 @@ pub(super) async fn apply(publisher: &Publisher, view: &View, trace: &mut Trace)
         }
         (Some(Access::Limited | Access::Unknown), Some(tester), Some(begins)) => {
             (begins.node, begins.check.endpoint) = (arrival.node, tester);
-            trace.limiting_host = Some(node_name(view, &arrival.node).to_string());
+            trace.limiting_host = Some(host);
         }
         _ => {}
     }

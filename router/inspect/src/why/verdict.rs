@@ -51,7 +51,8 @@ pub(super) fn verdict(
 
     let Question { from, to } = question;
     let took = rtt_micros.map(Duration::from_micros);
-    let text = match (&fault, limiting_host.filter(|_| works), took) {
+    let limiting_host = limiting_host.filter(|_| works);
+    let text = match (&fault, limiting_host, took) {
         (Some(fault), ..) => {
             format!(
                 "{from} does not reach {to}: {}: {}",
@@ -76,10 +77,14 @@ pub(super) fn verdict(
     let text = text + &besides.unwrap_or_default();
 
     let fault = fault.unwrap_or_else(|| Stage::Probe.fine("", ""));
+    let (code, place) = match limiting_host {
+        Some(host) => (Some("firewall-unknown".to_owned()), Some(host.to_owned())),
+        None => (fault.fault, (!fault.ok).then_some(fault.place)),
+    };
     Why {
         works: works && limiting_host.is_none(),
-        place: (!fault.ok).then_some(fault.place),
-        fault: fault.fault,
+        place,
+        fault: code,
         since: fault.since,
         repair: fault.repair,
         repair_by: fault.repair_by,
