@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -25,6 +25,8 @@ pub const MAX_CONCURRENT: usize = 64;
 const MAX_QUESTIONS: usize = 200;
 /// Time after which a query is sent again, because a packet may have been lost.
 const RETRY_DELAY: Duration = Duration::from_millis(400);
+/// How long a member that is up may take for an answer on which a decision depends.
+const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Space for a single element in an answer, in bytes.
 pub const MAX_ELEMENT: usize = MAX_DIAGNOSTICS - 3;
@@ -166,6 +168,28 @@ impl Core {
             pages.push(page);
         }
         Ok(pages)
+    }
+
+    /// Like [`Self::ask_with_retry`], for an answer whose lack would change a decision. A member
+    /// that is only busy must not pass for one that is down.
+    pub async fn ask_patiently<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        question: &Question,
+    ) -> Result<T, QueryError> {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let answer = self.ask_with_retry(node, question).await;
+            let is_up = self.view().is_some_and(|view| {
+                let member = view.member(&node);
+                member.is_some_and(|member| member.liveness != Liveness::Down)
+            });
+            match answer {
+                Err(QueryError::Failed(_)) if is_up && Instant::now() < deadline => {}
+                answer => return answer,
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
     }
 
     /// Queries another member, and repeats the query if a packet is lost. Only for queries that may

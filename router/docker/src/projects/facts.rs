@@ -44,7 +44,7 @@ impl Driver {
                 queries.spawn(async move {
                     Some((
                         name,
-                        core.ask_with_retry::<Answer>(id, &question).await.ok()?,
+                        core.ask_patiently::<Answer>(id, &question).await.ok()?,
                     ))
                 });
             }

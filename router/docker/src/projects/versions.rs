@@ -286,7 +286,7 @@ impl Driver {
             project: subject.project.to_owned(),
             service: subject.service.to_owned(),
         };
-        let answer = self.core.ask_with_retry(host, &question).await;
+        let answer = self.core.ask_patiently(host, &question).await;
         answer.map_err(|error| {
             let (job, node) = (subject.service, &site.node);
             ApiError::conflict(format!(
@@ -369,7 +369,7 @@ impl Driver {
                 blinded: secret.blind(&digest),
             });
             queries.spawn(async move {
-                let answer = core.ask_with_retry::<Answer>(host, &question).await;
+                let answer = core.ask_patiently::<Answer>(host, &question).await;
                 let (settings, products) = answer.ok()??;
                 secret.is_same(products).then_some(settings)
             });
