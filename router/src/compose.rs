@@ -172,7 +172,7 @@ fn run_verb(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCode> {
     let compose = Compose::find(&arguments)?;
 
     if matches!(arguments.verb(), Verb::Resume | Verb::Local)
-        && let Some((project, state)) = elsewhere::report(&arguments, &compose, client)
+        && let Some((project, state)) = elsewhere::report(&arguments, &compose, client)?
     {
         let timeout = args.own.dependency_timeout;
         directory::check_removal(&project, state.as_ref(), &arguments, &args.own.accept)?;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
-use weft_client::{Client, routes};
+use anyhow::{Result, bail, ensure};
+use weft_client::{Client, ClientError, routes};
 use weft_compose::arguments::Arguments;
 use weft_compose::model::{Condition, Model, Port};
 use weft_compose::rows::{local_row, rows_of};
@@ -21,17 +21,18 @@ use super::waiting::POLL_INTERVAL;
 use crate::remote::{LATER_HOSTS_VARIABLE, ROLLOUT_VARIABLE};
 
 /// The commands must also work while the daemon is down or hangs.
-const DAEMON_TIMEOUT: Duration = Duration::from_secs(1);
+const DAEMON_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long this host may take to learn of a container that another one has stopped.
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Prints the notes for a command that acts on existing containers. Returns the name of the
-/// project if it is known, and its state if the daemon answers.
+/// project if it is known, and its state if the daemon answers. Fails if the command would delete
+/// volumes while a running daemon does not answer.
 pub(super) fn report(
     arguments: &Arguments,
     compose: &Compose,
     client: &Client,
-) -> Option<(String, Option<ProjectState>)> {
+) -> Result<Option<(String, Option<ProjectState>)>> {
     // Reading the project would leave an empty pipe for the user's command.
     let inherited = std::env::var("COMPOSE_ENV_FILES").unwrap_or_default();
     if arguments
@@ -39,11 +40,22 @@ pub(super) fn report(
         .chain(inherited.split(','))
         .any(is_pipe)
     {
-        return None;
+        return Ok(None);
     }
-    let project = project_name(arguments, compose).ok()??;
-    let Ok(state) = client.get_within(DAEMON_TIMEOUT, &routes::project(&project)) else {
-        return Some((project, None));
+    let Ok(Some(project)) = project_name(arguments, compose) else {
+        return Ok(None);
+    };
+    let state = match client.get_within(DAEMON_TIMEOUT, &routes::project(&project)) {
+        Ok(state) => state,
+        Err(error @ (ClientError::Timeout { .. } | ClientError::Stuck(_)))
+            if arguments.deletes_volumes() =>
+        {
+            bail!(
+                "nothing was deleted, because it is unknown which directory the data of {project} \
+                 belongs to. Repeat the command when weft answers. {error}"
+            )
+        }
+        Err(_) => return Ok(Some((project, None))),
     };
 
     let mut notes = unaffected(arguments, &state);
@@ -71,7 +83,7 @@ pub(super) fn report(
     for note in notes {
         eprintln!("weft: note: {note}");
     }
-    Some((project, Some(state)))
+    Ok(Some((project, Some(state))))
 }
 
 /// Fails if a command is to change the state of containers that are only on other hosts.

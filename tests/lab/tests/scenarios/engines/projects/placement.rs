@@ -266,6 +266,13 @@ fn another_environment_and_a_database_on_a_bridge_are_not_mixed_in() {
     let [one, two] = &on_both(&engines, "shop", SHOP);
     two.run("docker compose up -d db").ok();
     assert_eq!(refusal(one, "up -d"), "fresh-start");
+
+    // A busy Docker takes longer than a single question waits.
+    let busy = "pid=$(cat /run/docker.pid); kill -STOP $pid; sleep 6; kill -CONT $pid";
+    std::thread::scope(|scope| {
+        scope.spawn(|| two.run(busy).ok());
+        assert_eq!(refusal(one, "up -d"), "fresh-start");
+    });
     two.run("weft compose up -d db").ok();
 
     let staging = one.run("HOST=staging weft compose up -d").fails_with(1);
@@ -554,6 +561,13 @@ volumes: { data: {} }";
     for command in ["up -d", "down -v"] {
         assert_eq!(refusal(&staging, command), "other-directory");
     }
+    let daemon = engines.scene.h1.daemon_pid();
+    let suspended = format!("kill -STOP {daemon}; trap 'kill -CONT {daemon}' EXIT");
+    let error = staging.run(&format!("{suspended}; weft compose down -v"));
+    assert!(error.fails_with(1).contains("nothing was deleted"));
+    live.run("docker volume inspect shop_data").ok();
+    live.run(&format!("{suspended}; weft compose logs")).ok();
+
     live.run("weft compose up -d; weft compose down -v").ok();
     staging.run("weft compose up -d").ok();
 }
