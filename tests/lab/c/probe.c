@@ -12,6 +12,7 @@
 #include <netdb.h>
 #include <signal.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <sys/wait.h>
@@ -31,9 +32,12 @@ static void finish(int signal) {
     _exit(write(1, line, used + 1) < 0);
 }
 
+// Returns the time limit of one step. With PATIENT in the environment, it outlasts the stalls of a busy machine.
+static int seconds(void) { return getenv("PATIENT") ? 5 : 1; }
+
 // Returns the number of answers.
 static int ask(const struct sockaddr *to, socklen_t length, int type, int is_broadcast) {
-    struct timeval limit = {.tv_sec = 1};
+    struct timeval limit = {.tv_sec = seconds()};
     int fd = socket(to->sa_family, type, 0);
     setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &limit, sizeof limit);
     setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &limit, sizeof limit);
@@ -108,7 +112,7 @@ int main(int argc, char **argv) {
             continue;
         snprintf(line, sizeof line, "%s\t", argv[nth]);
         signal(SIGALRM, finish);
-        alarm(3);
+        alarm(3 * seconds());
         const char *kind = strsep(&argv[nth], ":");
         answer(kind, argv[nth]);
         finish(0);

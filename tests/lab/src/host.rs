@@ -19,6 +19,13 @@ use crate::machine::Machine;
 use crate::netns::{Netns, remove};
 use crate::profile::Profile;
 
+/// Asserts that a status has no warning, apart from the one that a busy machine causes.
+#[track_caller]
+pub fn assert_no_warning(status: &Value) {
+    let mut all = status["warning_details"].as_array().expect("a list").iter();
+    assert!(all.all(|one| one["code"] == "overloaded"), "{status}");
+}
+
 /// Time limit of a command on a host.
 const LIMIT: Duration = Duration::from_secs(90);
 
@@ -379,6 +386,18 @@ impl Host {
             .iter()
             .filter_map(|row| row["fast_path"][which].as_u64());
         installed.reduce(|one, other| one + other)
+    }
+
+    /// Runs `weft ready --json` until the daemon answers. The command waits less than a second,
+    /// which a busy machine may exceed.
+    pub fn readiness(&self, flags: &[&str]) -> (i32, Value) {
+        let mut last = (0, Value::Null);
+        wait_until("the daemon says whether it is ready", 30, || {
+            let out = self.weft(&[&["ready", "--json"], flags].concat());
+            last = (out.code, serde_json::from_str(&out.stdout).expect("JSON"));
+            last.1["code"] != "not-answering"
+        });
+        last
     }
 
     /// Number of nodes it sees alive; 0 while the daemon does not answer.

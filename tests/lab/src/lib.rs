@@ -57,7 +57,7 @@ pub use engine::Engine;
 pub use esp::is_over_esp;
 pub use firewall::Firewall;
 pub use forged::{Forged, TIMES, forged_file, vxlan_mac};
-pub use host::{Host, Release};
+pub use host::{Host, Release, assert_no_warning};
 pub use lab::{Lab, Subnet};
 pub use link::{Link, LongLink};
 pub use netns::{Names, Netns};

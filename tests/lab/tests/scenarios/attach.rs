@@ -67,7 +67,7 @@ fn a_namespace_is_attached_by_path_and_detached() {
             .contains(&ip)
     );
     lab.wait("it is reached from the other host", 20, || b.pings(&ip));
-    assert!(inside(&["ping", "-c1", "-W2", &b.ip().to_string()]).is_ok());
+    assert!(inside(&["ping", "-c1", "-w30", &b.ip().to_string()]).is_ok());
     let again = h1
         .weft(&["attach", "--netns", &path, "--ifname", "mesh0"])
         .fails_with(1);

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use weft_lab::{Host, Lab};
+use weft_lab::{Host, Lab, assert_no_warning};
 
 /// Minimum value of `container-connections`.
 const LIMIT: usize = 1024;
@@ -120,5 +120,5 @@ fn default_limit_follows_the_size_of_the_connection_table() {
     let keep = format!("{}:81", outside.v4());
     let mut crowd = client.spawn_tool(&host, "crowd", &["crowd", &keep, &count]);
     crowd.wait_for("connected", Duration::from_secs(120));
-    assert_eq!(host.status()["warnings"], serde_json::json!([]));
+    assert_no_warning(&host.status());
 }

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_lab::{Container, Host, Lab, Link, Out};
 
+use crate::ports::{leads_to, server};
+
 fn service(host: &Host, words: &[&str]) {
     let create = [
         "service", "create", "web", "--port", "80", "--port", "80/udp",
@@ -122,22 +124,29 @@ fn backends_get_the_shares_that_the_service_or_their_label_says() {
     service(&hosts[0], &[]);
     wait_backends(&lab, &hosts, 2);
     let to = format!("{}:8080", hosts[1].v4());
-    let ask = || outside.tool(&["ask", "tcp", &to]);
-    assert_eq!(names(&answers(30, ask)), ["main"]);
+    leads_to(&lab, &outside, &to, "main");
+    // A host that stalls counts as silent, and its backend gets no connections meanwhile.
+    let count = |times: usize, name: &str| {
+        let all = (0..times).map(|_| server(&outside, "tcp", &to));
+        all.filter(|server| server == name).count()
+    };
+    let only = |name: &str| lab.wait(name, 10, || count(100, name) == 100);
+    only("main");
     let update = |words: &[&str]| {
         hosts[1]
             .weft(&[&["service", "update", "web"], words].concat())
             .ok();
     };
     update(&["--weight", "main=9", "--weight", "canary=1"]);
-    let found = answers(200, ask);
-    assert!((2..=70).contains(&found["canary"]), "{found:?}");
+    lab.wait("canary gets its share", 10, || {
+        (2..=70).contains(&count(200, "canary"))
+    });
     let row = hosts[0].weft(&["service", "inspect", "web"]).ok();
     assert!(row.contains("share 9") && row.contains("canary=1"), "{row}");
     update(&["--weight", "main=0", "--weight", "canary=1"]);
-    assert_eq!(names(&answers(30, ask)), ["canary"]);
+    only("canary");
     update(&["--no-weight"]);
-    assert_eq!(names(&answers(30, ask)), ["main"]);
+    only("main");
 }
 
 #[test]

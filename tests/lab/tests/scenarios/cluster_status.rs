@@ -38,7 +38,9 @@ fn one_host_shows_the_warnings_of_all_and_the_worst_first() {
         row["warnings"][0]["subject"],
         json!({"kind": "container", "name": "web"})
     );
-    let found = h1.paste("weft doctor --cluster");
+    let found = lab.wait_for("h2 answers in time", 30, || {
+        Some(h1.paste("weft doctor --cluster")).filter(|out| out.stdout.contains("on h2 (label"))
+    });
     assert!(
         found.stdout.contains("warning on h2 (label-ignored)"),
         "{found}"

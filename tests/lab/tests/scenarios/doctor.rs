@@ -84,8 +84,8 @@ fn the_doctor_sees_a_member_that_is_gone() {
     let mut output = Value::Null;
     lab.wait("h2 is missed", 20, || {
         output = examined(&h1, &[]);
-        output["well"] == false
+        codes(&output) == ["peer-down"]
     });
-    assert_eq!(codes(&output), ["peer-down"]);
+    assert_eq!(output["well"], false);
     assert_eq!(output["findings"][0]["fields"]["node"], "h2");
 }

@@ -117,5 +117,5 @@ fn existing_connections_survive_weft_s_start_and_stop() {
     lab.wait("the host forwards for its bridge", 10, || out(&outside));
     host.weft(&["down"]).ok();
     all_go_on();
-    assert!(out(&outside), "forwarding stays on");
+    lab.wait("forwarding stays on", 10, || out(&outside));
 }

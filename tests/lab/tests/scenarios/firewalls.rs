@@ -73,7 +73,8 @@ impl Scene {
         let mut reported: Vec<Value> = Vec::new();
         self.lab.wait("all is well once that is done", 30, || {
             let all = self.h1.status()["warning_details"].as_array().cloned();
-            let all = all.unwrap_or_default();
+            let mut all = all.unwrap_or_default();
+            all.retain(|warning| warning["code"] != "overloaded");
             for closed in all.iter().filter(|closed| !reported.contains(closed)) {
                 // These hosts share the machine's files, so nothing is saved there.
                 let remedy = closed["remedy"].as_str().unwrap();

@@ -24,13 +24,15 @@ fn both_hosts_list_a_connection_with_names_and_bytes() {
                 is_it && line["sent_bytes"].as_u64() > Some(1_000_000)
             })
         });
-        let now = lines(host, &["top", "client", "--count", "1", "--every", "500ms"]);
+        let now = lab.wait_for("top shows its bytes", 10, || {
+            let now = lines(host, &["top", "client", "--count", "1", "--every", "500ms"]);
+            (now.first()?["sent_bytes"].as_u64()? > 0).then_some(now)
+        });
         assert_eq!(now.len(), 1, "{now:?}");
         assert_eq!(
             (&now[0]["connections"], &now[0]["new"]),
             (&1.into(), &0.into())
         );
-        assert!(now[0]["sent_bytes"].as_u64().unwrap() > 0, "{now:?}");
     }
     let nodes = lines(&h1, &["flows", "--by", "node"]);
     assert!(
@@ -123,17 +125,15 @@ fn placement_recommends_moves_with_their_gain() {
     );
     assert_eq!(hint["to_node"], hint["with_node"]);
     assert_eq!(hint["mean_rtt_there_ms"], 0.0);
-    let text = h3.weft(&placement).ok();
-    assert!(
-        text.contains("100 % of its traffic is with") && text.contains("since its start"),
-        "{text}"
-    );
-    let text = h3
-        .weft(&["flows", "--placement", "--least-gain", "1h"])
-        .ok();
-    assert!(
-        text.starts_with("no container would have much lower latency"),
-        "{text}"
-    );
+    lab.wait("the text has the advice", 20, || {
+        let text = h3.weft(&placement).ok();
+        text.contains("100 % of its traffic is with") && text.contains("since its start")
+    });
+    lab.wait("no gain is that large", 20, || {
+        let text = h3
+            .weft(&["flows", "--placement", "--least-gain", "1h"])
+            .ok();
+        text.starts_with("no container would have much lower latency")
+    });
     h3.weft(&["flows", "--placement", "db"]).fails_with(2);
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use weft_lab::{Host, Lab, Netns, Spawned, wait_for_answers};
+use weft_lab::{Host, Lab, Netns, Spawned, assert_no_warning, wait_for_answers};
 
 use crate::repairs::repair;
 
@@ -97,10 +97,7 @@ fn existing_connections_survive_the_founding_of_a_cluster() {
     assert!(refused.contains(&format!("--range {range}")), "{refused}");
     let reason = summary["range_reason"].as_str().unwrap();
     assert!(reason.contains("10.40.9.9"), "{reason}");
-    assert_eq!(
-        host.status()["warning_details"].as_array().map(Vec::len),
-        Some(0)
-    );
+    assert_no_warning(&host.status());
     all_go_on();
     host.weft(&["network", "create", "blue"]).ok();
     let in_blue = host.serve_in("blue", "web");

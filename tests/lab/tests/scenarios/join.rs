@@ -1,6 +1,6 @@
 //! Founding a cluster, inviting, joining.
 
-use weft_lab::{Lab, words};
+use weft_lab::{Host, Lab, words};
 
 use crate::repairs::repair;
 
@@ -122,12 +122,21 @@ fn tokens_count_their_uses_and_say_when_they_are_spent() {
     lab.wait_members(&[h1, h2, h3]);
 }
 
+/// A token names only the members whose addresses its issuer knows.
+fn wait_for_addresses(lab: &Lab, issuer: &Host, member: &Host) {
+    lab.wait("the issuer knows the member's addresses", 20, || {
+        let nodes = issuer.weft(&["node", "ls", "--json"]).ok();
+        nodes.contains(&format!("\"{}\"", member.v4()))
+    });
+}
+
 #[test]
 fn an_invitation_from_one_member_is_good_at_another() {
     let lab = Lab::new("via");
     let a = lab.subnet("a");
     let [h1, h2, h3] = ["h1", "h2", "h3"].map(|n| lab.host(n, &a));
     lab.cluster(&[h1.clone(), h2.clone()]);
+    wait_for_addresses(&lab, &h1, &h2);
     let token = h1.token(&[]);
     h3.cut(&h1);
     h3.join_with(&token).ok();
@@ -358,6 +367,7 @@ fn a_reusable_token_admits_a_host_while_its_issuer_is_down() {
     let hosts = ["h1", "h2"].map(|name| lab.host(name, &subnet));
     lab.cluster(&hosts);
     let [h1, h2] = &hosts;
+    wait_for_addresses(&lab, h1, h2);
     let token = h1.token(&["--reusable"]);
     h1.kill9();
 

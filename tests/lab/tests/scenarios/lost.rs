@@ -1,6 +1,6 @@
 //! A host that is off: the others still list it and its containers.
 
-use weft_lab::Lab;
+use weft_lab::{Lab, assert_no_warning};
 
 #[test]
 fn a_host_that_is_down_is_shown_with_its_containers_and_backends() {
@@ -13,7 +13,7 @@ fn a_host_that_is_down_is_shown_with_its_containers_and_backends() {
         let row = h1.weft(&["service", "inspect", "web", "--json"]).json();
         row["states"].as_array().map(Vec::len) == Some(2)
     });
-    assert_eq!(h1.status()["warnings"], serde_json::json!([]));
+    assert_no_warning(&h1.status());
     h2.isolate();
     let mut warning = serde_json::Value::Null;
     lab.wait("status warns, with the time", 30, || {

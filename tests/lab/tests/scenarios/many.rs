@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use weft_lab::{Host, Lab, Spawned};
+use weft_lab::{Host, Lab, Spawned, assert_no_warning};
 
 /// Starts containers at the same moment and waits until all run.
 fn start_at_once(host: &Host, names: impl Iterator<Item = String>) -> Vec<Spawned> {
@@ -104,7 +104,7 @@ fn an_unprivileged_container_is_a_host_with_many_services() {
     }
     assert!(a.pings(&b.ip().to_string()) && b.pings(&a.ip().to_string()));
     assert_eq!(h1.fast_path("tx_packets"), None);
-    assert_eq!(h1.status()["warnings"], serde_json::json!([]));
+    assert_no_warning(&h1.status());
     let reported = |host: &Host| host.weft(&["doctor"]).ok().contains("BPF programs");
     assert!(reported(&h1) && !reported(&h2));
     let log = h1.log();

@@ -132,11 +132,13 @@ fn congestion_without_ecn_support_drops_packets() {
 fn the_underlay_sees_the_class_of_service_only_where_it_was_asked_to() {
     let lab = Lab::new("class");
     let ([h1, h2], a, b) = pair(&lab, |_| {}, &["--dscp", "copy"]);
+    let addresses = [b.ip().to_string(), b.ip6().to_string()];
+    lab.wait("they talk", 20, || addresses.iter().all(|to| a.pings(to)));
     let captures = [h1.capture("outer"), h2.capture("outer")];
-    // Expedited forwarding (RFC 3246), which the replies use as well.
-    for to in [b.ip().to_string(), b.ip6().to_string()] {
-        a.run(&["ping", "-c3", "-i0.2", "-w5", "-Q", "0xb8", &to])
-            .ok();
+    // Expedited forwarding (RFC 3246), which the replies use as well. With a deadline (-w), ping
+    // would send more requests while a reply is late.
+    for to in addresses.iter().cycle().take(6) {
+        a.run(&["ping", "-c1", "-W30", "-Q", "0xb8", to]).ok();
     }
     let [copied, cleared] = captures;
     let copied = outer(copied, &h1).into_iter().filter(|t| *t == 0xb8);

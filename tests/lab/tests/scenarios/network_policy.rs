@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use weft_lab::{answers, wait_for_answers};
+use weft_lab::{answers, assert_no_warning, wait_for_answers};
 
 use crate::labels::warns;
 use generated::{Kubernetes, Testbed};
@@ -72,7 +72,7 @@ fn packets_and_why_agree_with_a_model_of_generated_policies() {
     };
     testbed.compare(&nodes.lab, &nodes, 12);
     for host in &nodes.hosts {
-        assert_eq!(host.status()["warnings"], json!([]));
+        assert_no_warning(&host.status());
     }
 }
 

@@ -1,6 +1,6 @@
 //! A real runtime: Debian's podman with its CNI backend, and podman's containers attached by hand.
 
-use weft_lab::{Container, Host, Lab, Out};
+use weft_lab::{Container, Host, Lab, Out, assert_no_warning};
 
 /// podman with all its files in the lab's directory.
 struct Podman<'a> {
@@ -203,7 +203,7 @@ fn ports_of_podman_containers_are_open_on_every_host() {
     h1.kill9();
     h1.up(&[]);
     assert!(own(&h1), "after a crash");
-    assert!(h1.status()["warnings"].as_array().unwrap().is_empty());
+    assert_no_warning(&h1.status());
     podman.run(&["restart", "-t", "0", "shop_web_1"]).ok();
     lab.wait("after a restart of the container", 20, || {
         own(&h1) && own(&h2)

@@ -113,7 +113,6 @@ fn name_of_several_projects_needs_a_project_or_a_star() {
     for line in [
         "policy allow */web db:80",
         "policy explain web db:80",
-        "why web db:80",
         "service create web --publish 8080:80 --select */web",
         "doctor",
     ] {
@@ -123,6 +122,10 @@ fn name_of_several_projects_needs_a_project_or_a_star() {
             "{output}"
         );
     }
+    lab.wait("why has the note", 20, || {
+        let output = weft("why web db:80");
+        output.is_ok() && output.to_string().contains(note)
+    });
     assert_eq!(notes(), 2);
     assert!(reaches(&shop, &db) && reaches(&blog, &db));
     let backends = || weft("service inspect web --json").json()["backends"].clone();

@@ -4,7 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
-use weft_lab::{Host, Lab, Spawned};
+use weft_lab::{Host, Lab, Spawned, assert_no_warning};
 
 /// Replaces a host's addresses on its subnet.
 fn readdress(host: &Host) -> Ipv4Addr {
@@ -105,7 +105,7 @@ fn one_member_s_dns_name_is_enough() {
     let dns = resolver(&lab, &at.to_string(), named.v4());
     let flags = ["--advertise", "home.example.org"];
     named.up(&flags);
-    assert_eq!(named.status()["warnings"], serde_json::json!([]));
+    assert_no_warning(&named.status());
     let token = named.token(&["--reusable"]);
     hosts[1..]
         .iter()

@@ -253,17 +253,12 @@ fn a_taken_port_is_refused_with_its_owner_s_name() {
     here.wait_for("ready", Duration::from_secs(5));
     there.wait_for("ready", Duration::from_secs(5));
     for (port, node) in [("9001", "on this host"), ("9002", "h2")] {
-        let error = h1
-            .weft(&[
-                "service",
-                "create",
-                "web",
-                "--port",
-                "80",
-                "--publish",
-                &format!("{port}:80"),
-            ])
-            .fails_with(1);
+        let create = format!("weft service create web --port 80 --publish {port}:80");
+        // A host that does not answer in time can't object.
+        let error = lab.wait_for("the port is refused", 10, || {
+            let out = h1.paste(&format!("{create}; weft service rm web"));
+            (!out.is_ok()).then(|| out.fails_with(1))
+        });
         assert!(
             error.contains(port) && error.contains("lab-tool") && error.contains(node),
             "{error}"

@@ -35,7 +35,7 @@ impl<'a> Bare<'a> {
 
     fn resolves(&self, name: &str) -> String {
         let name = format!("{name}.weft.internal");
-        self.run(&["dig", "+short", "+time=2", "@10.47.0.1", &name])
+        self.run(&["dig", "+short", "+time=20", "@10.47.0.1", &name])
             .ok()
     }
 }

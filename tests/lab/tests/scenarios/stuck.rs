@@ -35,7 +35,8 @@ fn a_host_is_ready_only_if_it_can_serve() {
     becomes(None, "200");
     h1.weft(&["node", "drain"]).ok();
     becomes(Some("node-drained"), "503");
-    h1.paste(command_of(&h1.weft(&["ready"]).stdout)).ok();
+    let (_, drained) = h1.readiness(&[]);
+    h1.paste(command_of(drained["text"].as_str().unwrap())).ok();
     h3.kill9();
     lab.wait("another host is down", 30, || h1.alive() == 2);
     becomes(None, "200");
@@ -43,13 +44,13 @@ fn a_host_is_ready_only_if_it_can_serve() {
     h1.publish_web();
     h1.isolate();
     becomes(Some("cut-off"), "503");
-    h1.paste("weft ready --local && curl -fm 5 http://127.0.0.1:8080/")
-        .ok();
+    assert_eq!(h1.readiness(&["--local"]).0, 0);
+    h1.paste("curl -fm 30 http://127.0.0.1:8080/").ok();
     let declined = crate::terminal::in_terminal(&h1, "", "node rm h2", "n\n");
     assert!(declined.stdout.contains("may be cut off"), "{declined}");
     assert_eq!(h1.status()["nodes"], 3);
     web.stop();
-    lab.wait("no backend", 20, || !h1.weft(&["ready", "--local"]).is_ok());
+    lab.wait("no backend", 20, || h1.readiness(&["--local"]).0 == 1);
     h1.reconnect();
     becomes(None, "200");
     h2.weft(&["node", "rm", "h1", "--force"]).ok();

@@ -24,6 +24,14 @@ pub(crate) fn ask_why(host: &Host, from: &str, to: &str) -> Value {
     output
 }
 
+/// Returns the first answer that says "works". A busy machine can outlast the limit of a test packet.
+pub(crate) fn wait_until_works(lab: &Lab, host: &Host, from: &str, to: &str) -> String {
+    lab.wait_for(&format!("{from} reaches {to}"), 20, || {
+        let out = host.weft(&["why", from, to]);
+        out.is_ok().then_some(out.stdout)
+    })
+}
+
 impl Scene {
     fn new(name: &str) -> Self {
         let lab = Lab::new(name);
@@ -293,8 +301,10 @@ fn why_reports_no_loss_if_the_sender_learns_the_path_mtu() {
     let peer = h2.overlay_ip().to_string();
     h1.run(&["sh", "-ec", narrow, &netns, &peer]).ok();
 
-    let output = ask_why(&h1, "client", "db:80");
-    assert_eq!(output["works"], true, "{output:#}");
+    lab.wait("the narrow route is no loss", 10, || {
+        client.forget_path_mtus();
+        ask_why(&h1, "client", "db:80")["works"] == true
+    });
     let route = client.run(&["ip", "route", "get", &peer]).ok();
     assert!(route.contains("mtu 1300"), "{route}");
 }

@@ -96,7 +96,9 @@ fn connections_take_it(name: &str, carrier: Carrier) {
             rose.all(|packets| packets > 50)
         });
     }
-    assert!(a.pings(&b.ip().to_string()) && a.pings(&b.ip6().to_string()));
+    lab.wait("pings pass", 20, || {
+        a.pings(&b.ip().to_string()) && a.pings(&b.ip6().to_string())
+    });
     // Packets that exceed the path MTU are refused with an error to the sender, not lost.
     lab.wait("who sends too long a packet is told so", 20, || {
         // The MTU changes with the path. A sender that remembers an error gets no second one.
@@ -238,7 +240,9 @@ fn it_leads_to_no_other_network(name: &str, carrier: Carrier) {
     let near = h2.serve("near", &[]);
     let far = h2.serve_in("blue", "far");
     wait_installed(&lab, &hosts, carrier);
-    assert!(a.pings(&near.ip().to_string()));
+    lab.wait("its network answers", 20, || {
+        a.pings(&near.ip().to_string())
+    });
     for to in [far.ip().to_string(), far.ip6().to_string()] {
         assert!(!a.pings(&to), "{to}");
     }

@@ -1,6 +1,6 @@
 //! An engine's own networks keep working beside weft, and the other way round.
 
-use weft_lab::{Container, Engine, Snapshot, Spawned, wait_for_answers};
+use weft_lab::{Container, Engine, Snapshot, Spawned, assert_no_warning, wait_for_answers};
 
 use crate::firewalls::Scene;
 
@@ -69,7 +69,7 @@ fn goes_on_beside(scene: &Scene, engine: &Engine) {
     scene.all_ways_are_open(&web);
     old.is_open();
     old.speaks_with(&web);
-    assert_eq!(h1.status()["warnings"], serde_json::json!([]));
+    assert_no_warning(&h1.status());
     let published = scene.hold();
     h1.weft(&["restart"]).ok();
     scene.all_ways_are_open(&web);

@@ -45,8 +45,13 @@ fn manually_attached_docker_containers_stay_attached_over_restarts() {
         });
     };
     answers("it is found from the other host");
-    let db = engines.on_h1.fetch("old", "asks");
-    assert!(db.stdout.starts_with("asks "), "{db}");
+    lab.wait("it finds the other one", 20, || {
+        engines
+            .on_h1
+            .fetch("old", "asks")
+            .stdout
+            .starts_with("asks ")
+    });
     engines.on_h1.run(&["restart", "-t", "0", "old"]).ok();
     answers("and after its restart, at the same address");
     h1.weft(&["detach", "--container", "old"]).ok();

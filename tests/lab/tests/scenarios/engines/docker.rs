@@ -600,6 +600,9 @@ fn a_policy_applies_to_containers_with_their_labels_and_names() {
     for client in ["web", "nightly"] {
         reaches(lab, (on_h2, client, "weft"), "db", "db");
     }
+    lab.wait("the way out is closed", 20, || {
+        !on_h2.fetch("web", &outside).is_ok()
+    });
     assert!(!on_h2.fetch("web", &outside).is_ok());
     is_published(scene, 8080, "db");
     // Docker's own server would forward any name.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use weft_lab::{Container, Engine, Host, Lab};
+use weft_lab::{Container, Engine, Host, Lab, assert_no_warning};
 
 /// Two hosts in a cluster; the first has podman with the driver.
 fn scene(name: &str) -> (Lab, [Host; 2], Engine) {
@@ -99,7 +99,7 @@ fn containers_join_by_netavark_with_names_ports_and_address() {
     podman.run(&["rm", "-f", "-t", "0", "shop_web_1"]).ok();
     let left = h1.weft(&["ps", "--json"]).json().to_string();
     assert!(!left.contains("10.32.0.88"), "{left}");
-    assert!(h1.status()["warnings"].as_array().unwrap().is_empty());
+    assert_no_warning(&h1.status());
 }
 
 #[test]
@@ -257,7 +257,7 @@ fn podman_in_docker_s_place_keeps_its_networks_by_netavark() {
             !listed.lines().eq(["podman", "weft"])
         };
         assert!(!lab.becomes_true(1, is_touched));
-        assert_eq!(hosts[0].status()["warnings"], serde_json::json!([]));
+        assert_no_warning(&hosts[0].status());
     };
     is_left_alone();
     drop(linked);

@@ -94,7 +94,11 @@ fn probes(host: &Host) -> PathBuf {
 /// Returns the name of the server that a host gets at this port; empty if there is none.
 pub(crate) fn server_at(client: &Host, address: &str, port: u16) -> String {
     let probe = probes(client).join("probe-musl").display().to_string();
-    server_in(&client.run(&[&probe, &format!("tcp:{port}:{address}")]).ok())
+    server_in(
+        &client
+            .run(&["env", "PATIENT=1", &probe, &format!("tcp:{port}:{address}")])
+            .ok(),
+    )
 }
 
 /// Returns the first server's name in a line of the probe.
@@ -187,7 +191,15 @@ impl Project {
         server_in(
             &self
                 .host
-                .run(&["docker", "exec", &container, "probe-glibc", &question])
+                .run(&[
+                    "docker",
+                    "exec",
+                    "-e",
+                    "PATIENT=1",
+                    &container,
+                    "probe-glibc",
+                    &question,
+                ])
                 .ok(),
         )
     }

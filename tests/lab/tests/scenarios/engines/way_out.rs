@@ -218,7 +218,7 @@ fn containers_of_a_macvlan_network_join_and_go_on_answering_everybody() {
     on_h1.run(&["network", "connect", "weft", "web"]).ok();
     reaches(&scene.lab, (on_h1, "web", "weft"), "db", "db");
     reaches(&scene.lab, (&engines.on_h2, "db", "weft"), "web", "web");
-    assert!(answers());
+    scene.lab.wait("it still answers", 20, answers);
     on_h1.run(&["restart", "-t", "0", "web"]).ok();
     reaches(&scene.lab, (on_h1, "web", "weft"), "db", "db");
     scene.lab.wait("it answers after a restart", 20, answers);

@@ -293,7 +293,7 @@ fn a_first_datagram_may_be_large_and_a_refused_connection_is_repeated() {
         for ip in h1.addrs() {
             for to in [PLAIN, NEAR, FAR].map(|port| SocketAddr::new(ip, port).to_string()) {
                 // The first one may only teach the client the path's MTU.
-                let ask = || friend.tool(&["ask", "udp", &to, "--text", &text, "--wait", "1"]);
+                let ask = || friend.tool(&["ask", "udp", &to, "--text", &text, "--wait", "3"]);
                 let is_served = ask().is_ok() || (ip.is_ipv6() && ask().is_ok());
                 assert!(is_served, "{length} bytes to {to}");
             }

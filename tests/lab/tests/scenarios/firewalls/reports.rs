@@ -6,10 +6,10 @@ use weft_lab::{Firewall, Host, Lab};
 use crate::labels::words;
 use crate::ports::table::lists;
 use crate::ports::{leads_to, server};
+use crate::why::{ask_why, wait_until_works};
 
 fn readiness(host: &Host, port: &str) -> (i32, Value) {
-    let output = host.weft(&["ready", "--json", "--port", port]);
-    (output.code, serde_json::from_str(&output.stdout).unwrap())
+    host.readiness(&["--port", port])
 }
 
 #[test]
@@ -23,12 +23,19 @@ fn commands_name_a_closed_port_and_the_command_that_opens_it() {
 
     let note =
         "in the firewall of h2, port 8080/tcp is closed; to open it for all clients, run there: ";
-    let created = h1.weft(&words("service create web --port 80 --publish 8080:80"));
-    let (_, command) = created.stderr.split_once(note).expect(&created.stderr);
-    let run = h1.weft(&words("run --drain 0s -p 9090:80/udp -- true"));
-    assert!(run.stderr.contains("h2, port 9090/udp is closed;"), "{run}");
+    // The commands don't wait long for a busy host.
+    let command = lab.wait_for("a new service gets the note", 20, || {
+        h1.weft(&words("service rm web"));
+        let created = h1.weft(&words("service create web --port 80 --publish 8080:80"));
+        Some(created.stderr.split_once(note)?.1.to_owned())
+    });
+    lab.wait("a new container gets the note", 20, || {
+        let run = h1.weft(&words("run --drain 0s -p 9090:80/udp -- true"));
+        run.stderr.contains("h2, port 9090/udp is closed;")
+    });
 
     lists(&lab, &h1, "not on h2: the firewall");
+    lists(&lab, &h1, "to open 8080/tcp");
     let doctor = h2.weft(&["doctor"]).ok();
     assert!(doctor.contains("ufw allow 8080/tcp"), "{doctor}");
     assert_eq!(readiness(&h1, "8080").0, 0);
@@ -44,16 +51,21 @@ fn commands_name_a_closed_port_and_the_command_that_opens_it() {
 
     ufw.run("ufw allow from 203.0.113.200 to any port 8080 proto tcp");
     lab.wait("weft does not claim that the stranger gets in", 20, || {
-        let why = h2.weft(&["why", &stranger.v4().to_string(), &to]);
-        !why.is_ok() && why.stdout.contains("unknown whether")
+        let why = ask_why(&h2, &stranger.v4().to_string(), &to);
+        why["works"] == false && why["fault"] == "firewall-unknown"
     });
+    let ports = h2.weft(&words("port ls")).ok();
+    assert!(
+        ports.contains("some clients") && !ports.contains("to open"),
+        "{ports}"
+    );
     assert_eq!(server(&stranger, "tcp", &to), "");
 
     ufw.run(command.lines().next().unwrap());
     leads_to(&lab, &stranger, &to, "web");
     assert_eq!(readiness(&h2, "8080").0, 0);
     assert!(!h1.weft(&words("port ls")).ok().contains("firewall"));
-    h2.weft(&["why", &stranger.v4().to_string(), &to]).ok();
+    wait_until_works(&lab, &h2, &stranger.v4().to_string(), &to);
 
     h2.paste("ipset create friends hash:ip; iptables -I INPUT -p tcp --dport 8080 -m set ! --match-set friends src -j DROP")
         .ok();

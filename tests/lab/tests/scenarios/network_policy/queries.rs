@@ -43,7 +43,9 @@ fn pod_resolves_without_the_daemon_unless_weft_needs_the_name() {
         host.run(&["kill", "-CONT", &pid]).ok();
         answer
     };
-    assert_eq!(look_up(&pod, &server, "a.weft.internal"), own);
+    nodes.lab.wait("weft answers for its names", 20, || {
+        look_up(&pod, &server, "a.weft.internal") == own
+    });
     assert_eq!(while_stopped(OF_KUBERNETES), ANSWER);
     assert_eq!(while_stopped("example.com"), ANSWER);
 
@@ -57,7 +59,9 @@ fn pod_resolves_without_the_daemon_unless_weft_needs_the_name() {
             && look_up(&pod, &server, "example.com") == ANSWER
     });
     assert_ne!(look_up(&pod, &server, "example.org"), ANSWER);
-    assert_eq!(look_up(&pod, &server, "a.weft.internal"), own);
+    nodes.lab.wait("weft answers for its names", 20, || {
+        look_up(&pod, &server, "a.weft.internal") == own
+    });
 
     host.weft(&["policy", "off", "default"]).ok();
     let target = "at-198-18-0-9.example.com";

@@ -5,6 +5,7 @@ use std::time::Duration;
 use weft_lab::{Host, Lab};
 
 use super::{reaches, refused_by};
+use crate::why::wait_until_works;
 
 #[test]
 fn a_container_gets_one_verdict_through_every_host() {
@@ -58,7 +59,7 @@ fn a_policy_applies_to_a_port_that_stays_on_another_host() {
         refused_by(&h1, "guest", &to),
         "weft policy allow guest db:80"
     );
-    let why = h1.weft(&["why", "web", &to]).ok();
+    let why = wait_until_works(&lab, &h1, "web", &to);
     assert!(!why.contains("0.0.0.0"), "{why}");
 }
 
@@ -117,11 +118,10 @@ fn a_published_port_admits_only_the_listed_clients() {
     wait_until(&stranger, false);
     wait_until(&office, true);
     open.wait(Duration::from_secs(30));
-    assert!(
-        answers(h1, "tcp", "127.0.0.1:8080"),
-        "the host's own programs"
-    );
-    h1.weft(&["why", &office.v4().to_string(), &ports[4]]).ok();
+    // The host's own programs are always admitted.
+    h1.tool(&["ask", "tcp", "127.0.0.1:8080", "--wait", "20"])
+        .ok();
+    wait_until_works(&lab, h1, &office.v4().to_string(), &ports[4]);
     // The backend's host refuses what another host lets through.
     let dropped = || {
         h1.weft(&[
@@ -155,7 +155,10 @@ fn a_published_port_admits_only_the_listed_clients() {
     assert!(!answers(&stranger, "tcp", &ports[0]));
     let repair = refused_by(h1, &stranger.v4().to_string(), &ports[0]);
     h1.weft(&Vec::from_iter(repair.split(' ').skip(1))).ok();
-    assert!(answers(&stranger, "tcp", &ports[0]) && !answers(&stranger, "tcp", &ports[1]));
+    stranger
+        .tool(&["ask", "tcp", &ports[0], "--wait", "20"])
+        .ok();
+    assert!(!answers(&stranger, "tcp", &ports[1]));
     h1.weft(&["service", "update", "admin", "--no-publish-from"])
         .ok();
     wait_until(&stranger, true);

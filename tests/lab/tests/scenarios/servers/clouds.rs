@@ -2,8 +2,7 @@
 
 use std::fmt::Display;
 
-use serde_json::Value;
-use weft_lab::{Cloud, Host, Lab, Out, SecurityGroup, Server, Subnet};
+use weft_lab::{Cloud, Host, Lab, Out, SecurityGroup, Server, Subnet, assert_no_warning};
 
 use super::{Laptop, done};
 use crate::clouds::PRIVATE;
@@ -97,7 +96,7 @@ impl World {
                 let ping = format!("ping -c1 -W1 {address}");
                 self.lab.wait(&ping, 20, || server.sh(&ping).is_ok());
             }
-            assert_eq!(server.status()["warnings"], Value::Array(Vec::new()));
+            assert_no_warning(&server.status());
         }
     }
 

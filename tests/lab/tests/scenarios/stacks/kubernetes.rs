@@ -9,7 +9,7 @@ mod pods;
 mod queries;
 
 use serde_json::json;
-use weft_lab::{Host, Out};
+use weft_lab::{Host, Out, assert_no_warning};
 
 use super::{example, program};
 use cluster::Cluster;
@@ -225,7 +225,7 @@ fn check_names(cluster: &Cluster, plain: &Host) {
             .starts_with("pod1 ")
     });
     for node in &cluster.nodes {
-        assert_eq!(node.status()["warnings"], json!([]));
+        assert_no_warning(&node.status());
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use weft_lab::run_command;
+use weft_lab::{assert_no_warning, run_command};
 
 use super::{Site, fails, sent_bytes};
 use crate::retry::Tally;
@@ -140,7 +140,7 @@ fn twenty_releases_fail_no_request_and_lose_no_row() {
     );
     let count = "weft compose exec -T db psql -h 127.0.0.1 -U shop postgres -Atc 'select count(*) from orders'";
     assert_eq!(site.sh(count).ok(), tally.requests.to_string());
-    assert_eq!(site.servers[0].status()["warnings"], serde_json::json!([]));
+    assert_no_warning(&site.servers[0].status());
 }
 
 /// Prints the times of `weft deploy`, and of the commands that it replaces.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use weft_lab::{Engine, Host, Lab};
+use weft_lab::{Engine, Host, Lab, assert_no_warning};
 
 use super::placement::wait_for_row;
 use super::{Project, items, server_at, text, two_hosts};
@@ -375,7 +375,7 @@ fn hosts_that_start_at_the_same_moment_get_one_network_and_one_database() {
         assert_eq!(cluster_networks(&one.host), round + 2);
         round += 1;
     }
-    assert_eq!(engines.scene.h1.status()["warnings"], serde_json::json!([]));
+    assert_no_warning(&engines.scene.h1.status());
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use weft_lab::{Lab, Out, Server};
+use weft_lab::{Lab, Out, Server, assert_no_warning};
 
 use crate::retry::Tally;
 use crate::servers::Laptop;
@@ -252,7 +252,7 @@ services:
         let is_served = tally.refused.is_empty() && tally.broken.is_empty();
         assert!(is_served && tally.requests > 0, "{tally:?}");
     }
-    assert_eq!(a.status()["warnings"], serde_json::json!([]));
+    assert_no_warning(&a.status());
 }
 
 #[test]

@@ -90,7 +90,7 @@ fn packets_and_why_agree_with_a_model_of_200_sets_of_policies() {
     };
     testbed.compare(&cluster.lab, &cluster, 200);
     for node in &cluster.nodes {
-        assert_eq!(node.status()["warnings"], json!([]));
+        weft_lab::assert_no_warning(&node.status());
     }
 }
 

@@ -1,7 +1,7 @@
 //! Checks of the pods that [`super::deploy`] creates.
 
 use serde_json::{Value, json};
-use weft_lab::Host;
+use weft_lab::{Host, assert_no_warning};
 
 use super::cluster::Cluster;
 use super::gets;
@@ -18,7 +18,7 @@ pub(super) fn check_many_queries(cluster: &Cluster) {
     let output = cluster.kubectl(busy).ok();
     eprintln!("queries: {output}");
     assert!(output.contains(" failed 0 "), "{output}");
-    assert_eq!(cluster.nodes[1].status()["warnings"], json!([]));
+    assert_no_warning(&cluster.nodes[1].status());
 }
 
 /// Host ports work at all addresses of their node, also at one that it gets later.
@@ -54,7 +54,7 @@ pub(super) fn check_host_ports(cluster: &Cluster, outside: &Host) {
     }
     gets(cluster, "host1", "127.0.0.1:9002", "ports ");
     assert_eq!(ask(&format!("{}:9000", cluster.nodes[0].host().v4())), "");
-    assert_eq!(cluster.nodes[1].status()["warnings"], json!([]));
+    assert_no_warning(&cluster.nodes[1].status());
 }
 
 /// On n1, kube-proxy recognises pods by their interface.
