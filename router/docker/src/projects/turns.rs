@@ -2,7 +2,7 @@
 //!
 //! It is the one-bit algorithm for mutual exclusion (Burns; Lamport, "The Mutual Exclusion Problem,
 //! Part II"). A host sets a flag by a record, and reads the others' flags only once all of them have
-//! its own. So of two hosts, at least one sees the other. Flags of hosts that don't answer are ignored.
+//! its own. So of two hosts, at least one sees the other. Flags of hosts that are down are ignored.
 
 use std::time::Duration;
 
@@ -19,14 +19,14 @@ use crate::Driver;
 /// Other commands keep the layout's turn only while they plan.
 const LAYOUT_LIMIT_MS: u64 = 20_000;
 
-/// Returns the hosts that answer and have set their flag.
+/// Returns the hosts that have set their flag. One that is silent may only be busy, so it counts.
 fn flagged<'a>(view: &'a View, turn: &'a Turn) -> impl Iterator<Item = NodeId> {
     let all = view.turns.iter().filter(move |(_, one)| one == turn);
-    let is_alive = |node: &NodeId| {
+    let is_up = |node: &NodeId| {
         view.member(node)
-            .is_some_and(|m| m.liveness == Liveness::Alive)
+            .is_some_and(|m| m.liveness != Liveness::Down)
     };
-    all.map(|(node, _)| *node).filter(is_alive)
+    all.map(|(node, _)| *node).filter(is_up)
 }
 
 impl Driver {
@@ -118,5 +118,33 @@ impl Driver {
     async fn confirm(&self) -> Option<String> {
         let confirmed = self.core.command(Command::Confirm).await;
         confirmed.err().map(|error| error.text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_model::objects::Member;
+    use weft_model::{AddressPlan, ClusterId, Label};
+
+    use super::*;
+
+    #[test]
+    fn a_flag_counts_until_its_host_is_down() {
+        let cluster = ClusterId([1; 16]);
+        let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &cluster).unwrap();
+        let mut view = View::empty(NodeId([0; 32]), cluster, plan);
+        let turn = Turn {
+            project: "shop".to_owned(),
+            service: None,
+        };
+        let ids = [1, 2, 3].map(|number| NodeId([number; 32]));
+        let states = [Liveness::Alive, Liveness::Silent, Liveness::Down];
+        for (id, liveness) in ids.into_iter().zip(states) {
+            let member = Member::new(id, Label::parse("host").unwrap());
+            view.members.push(Member { liveness, ..member });
+            view.turns.push((id, turn.clone()));
+        }
+
+        assert_eq!(Vec::from_iter(flagged(&view, &turn)), ids[..2]);
     }
 }
