@@ -153,12 +153,9 @@ impl Engine {
         Events::subscribe(self.clone(), events::MAX_SILENCE).await
     }
 
-    /// Returns the names of all volumes. Fails if a volume driver does not answer.
+    /// Returns the names of the volumes that may have files. Docker leaves out those of a broken driver.
     pub(super) async fn filled_volumes(&self) -> Result<BTreeSet<String>> {
         let listed: Value = self.get("/volumes").await?;
-        if let Some(warning) = listed["Warnings"][0].as_str() {
-            bail!("Docker can't list all volumes: {warning}");
-        }
         let all = listed["Volumes"].as_array().into_iter().flatten();
         // A plugin's volume, or one on a file server, has files that the host sees only while it is mounted.
         let is_local =

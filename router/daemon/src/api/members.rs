@@ -1,7 +1,10 @@
 //! Answers queries of other members.
 
+use std::time::Duration;
+
 use anyhow::Context;
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
 use weft_host::members::fit;
 use weft_host::policy::routes;
 use weft_model::NodeId;
@@ -11,6 +14,8 @@ use crate::Daemon;
 
 /// Limit for concurrent queries from other members. Each takes some threads.
 static SLOTS: Semaphore = Semaphore::const_new(8);
+/// By then, the other member has repeated its query. A Docker that hangs must not fill all slots.
+const DOCKER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Daemon {
     /// Answers a query from another member. The text of an error is sent to that member.
@@ -87,7 +92,8 @@ impl Daemon {
                 blinded,
             } => {
                 let _slot = SLOTS.acquire().await?;
-                Ok(docker.facts_for_member(&project, &volumes, blinded).await?)
+                let facts = docker.facts_for_member(&project, &volumes, blinded);
+                timeout(DOCKER_TIMEOUT, facts).await?
             }
             Question::Settings(question) => {
                 let _slot = SLOTS.acquire().await?;
@@ -95,7 +101,8 @@ impl Daemon {
             }
             Question::Image { project, service } => {
                 let _slot = SLOTS.acquire().await?;
-                Ok(docker.image_for_member(&project, &service).await?)
+                let image = docker.image_for_member(&project, &service);
+                Ok(timeout(DOCKER_TIMEOUT, image).await??)
             }
             Question::Status { skip } => {
                 let _slot = SLOTS.acquire().await?;

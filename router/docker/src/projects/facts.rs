@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::ensure;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
+use weft_host::containers::private_names::Listing;
 use weft_host::error::ApiError;
 use weft_model::compose::{FactsRequest, HostFacts, ProjectFacts};
 use weft_model::diagnostics::Question;
@@ -70,7 +72,11 @@ impl Driver {
         project: &str,
         volumes: &BTreeSet<StorageId>,
         blinded: Point,
-    ) -> serde_json::Result<Vec<u8>> {
+    ) -> anyhow::Result<Vec<u8>> {
+        // An empty answer would say that this host has no data.
+        let is_listed = self.private.listing() != Listing::Pending;
+        ensure!(is_listed, "its Docker has not listed the containers yet");
+
         let held = self.state.read(|state| state.projects.held().clone());
         let containers = self.private.summaries();
         let on_bridges = containers.iter().filter(|c| {
@@ -85,7 +91,7 @@ impl Driver {
         let engine = self.state.engine.lock().await.clone();
         let mut filled = BTreeSet::new();
         if let Some(engine) = engine.filter(|_| !volumes.is_empty()) {
-            let names = engine.filled_volumes().await.unwrap_or_default();
+            let names = engine.filled_volumes().await?;
             filled.extend(names.iter().map(|name| StorageId::of_volume(name)));
         }
 
@@ -103,6 +109,6 @@ impl Driver {
             filled: &filled & volumes,
             has_same_file: None,
         };
-        serde_json::to_vec(&Answer { facts, products })
+        Ok(serde_json::to_vec(&Answer { facts, products })?)
     }
 }

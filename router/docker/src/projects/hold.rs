@@ -91,7 +91,7 @@ impl Driver {
             };
             (listed.name, network)
         });
-        // They only add a warning, so a broken volume driver must not fail the command.
+        // A volume driver that hangs must not fail the command. Without volumes, the planner refuses more.
         let volumes = engine.filled_volumes().await.unwrap_or_default();
         let view = self.core.current_view()?;
         let disconnected = containers
