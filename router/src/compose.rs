@@ -170,6 +170,14 @@ fn run_verb(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCode> {
     let arguments = Arguments::read(&args.words);
     arguments.check_global_flags()?;
     let compose = Compose::find(&arguments)?;
+    // weft reads the project first, so Compose would get empty variables.
+    let must_read = matches!(
+        arguments.verb(),
+        Verb::Start(_) | Verb::Resume | Verb::Release
+    );
+    if (must_read || arguments.deletes_volumes()) && program::has_piped_variables(&arguments) {
+        anyhow::bail!("the --env-file is a pipe, which Compose can't read twice; use a file");
+    }
 
     if matches!(arguments.verb(), Verb::Resume | Verb::Local)
         && let Some((project, state)) = elsewhere::report(&arguments, &compose, client)?

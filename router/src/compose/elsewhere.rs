@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
-use weft_client::{Client, ClientError, routes};
+use anyhow::{Result, ensure};
+use weft_client::{Client, routes};
 use weft_compose::arguments::Arguments;
 use weft_compose::model::{Condition, Model, Port};
 use weft_compose::rows::{local_row, rows_of};
@@ -14,10 +14,10 @@ use weft_model::compose::ProjectState;
 use weft_model::objects::ServiceState;
 use weft_model::text::plain;
 
-use super::docker;
 use super::list::{project_name, project_state};
-use super::program::{Compose, is_pipe};
+use super::program::{Compose, has_piped_variables};
 use super::waiting::POLL_INTERVAL;
+use super::{docker, stop};
 use crate::remote::{LATER_HOSTS_VARIABLE, ROLLOUT_VARIABLE};
 
 /// The commands must also work while the daemon is down or hangs.
@@ -26,20 +26,14 @@ const DAEMON_TIMEOUT: Duration = Duration::from_secs(5);
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Prints the notes for a command that acts on existing containers. Returns the name of the
-/// project if it is known, and its state if the daemon answers. Fails if the command would delete
-/// volumes while a running daemon does not answer.
+/// project if it is known, and its state if the daemon answers.
 pub(super) fn report(
     arguments: &Arguments,
     compose: &Compose,
     client: &Client,
 ) -> Result<Option<(String, Option<ProjectState>)>> {
     // Reading the project would leave an empty pipe for the user's command.
-    let inherited = std::env::var("COMPOSE_ENV_FILES").unwrap_or_default();
-    if arguments
-        .env_files()
-        .chain(inherited.split(','))
-        .any(is_pipe)
-    {
+    if has_piped_variables(arguments) {
         return Ok(None);
     }
     let Ok(Some(project)) = project_name(arguments, compose) else {
@@ -47,15 +41,10 @@ pub(super) fn report(
     };
     let state = match client.get_within(DAEMON_TIMEOUT, &routes::project(&project)) {
         Ok(state) => state,
-        Err(error @ (ClientError::Timeout { .. } | ClientError::Stuck(_)))
-            if arguments.deletes_volumes() =>
-        {
-            bail!(
-                "nothing was deleted, because it is unknown which directory the data of {project} \
-                 belongs to. Repeat the command when weft answers. {error}"
-            )
+        Err(error) => {
+            stop::without_state(&project, arguments, error)?;
+            return Ok(Some((project, None)));
         }
-        Err(_) => return Ok(Some((project, None))),
     };
 
     let mut notes = unaffected(arguments, &state);

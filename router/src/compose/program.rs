@@ -75,8 +75,14 @@ pub(super) fn docker_config() -> PathBuf {
     std::env::var_os("DOCKER_CONFIG").map_or_else(home, PathBuf::from)
 }
 
-pub(super) fn is_pipe(file: &str) -> bool {
+fn is_pipe(file: &str) -> bool {
     fs::metadata(file).is_ok_and(|found| found.file_type().is_fifo())
+}
+
+pub(super) fn has_piped_variables(arguments: &Arguments) -> bool {
+    let inherited = std::env::var("COMPOSE_ENV_FILES").unwrap_or_default();
+    let mut files = arguments.env_files().chain(inherited.split(','));
+    files.any(is_pipe)
 }
 
 fn is_in_path(program: &str) -> bool {

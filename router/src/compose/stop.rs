@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use weft_client::{Client, ClientError};
 use weft_compose::arguments::Arguments;
 use weft_model::ErrorKind;
@@ -25,9 +25,7 @@ pub(super) fn run(
     timeout: Duration,
 ) -> Result<Option<ExitCode>> {
     let verb = &arguments.command[0];
-    let stops = ["stop", "restart", "down"].iter().any(|name| verb == name)
-        || (verb == "rm" && arguments.has(&["-s", "--stop"]));
-    if !stops || arguments.is_dry_run() {
+    if !stops(arguments) {
         return Ok(None);
     }
 
@@ -47,6 +45,35 @@ pub(super) fn run(
         vips::remove_with_last_host(client, project, state);
     }
     Ok(None)
+}
+
+/// Decides whether a command may go on although the daemon has not told the project's state.
+pub(super) fn without_state(
+    project: &str,
+    arguments: &Arguments,
+    error: ClientError,
+) -> Result<()> {
+    if error.is_not_running() || !stops(arguments) {
+        return Ok(());
+    }
+    if arguments.deletes_volumes() {
+        bail!(
+            "nothing was deleted, because it is unknown which directory the data of {project} \
+             belongs to: {error}"
+        );
+    }
+    if arguments.command[0] == "restart" && is_awaited() {
+        return Err(error.into());
+    }
+    warn_undrained(&error.into());
+    Ok(())
+}
+
+fn stops(arguments: &Arguments) -> bool {
+    let verb = &arguments.command[0];
+    let stops = ["stop", "restart", "down"].iter().any(|name| verb == name)
+        || (verb == "rm" && arguments.has(&["-s", "--stop"]));
+    stops && !arguments.is_dry_run()
 }
 
 fn restart(

@@ -82,6 +82,10 @@ fn dependencies_on_another_host_count_as_on_one_host() {
     assert_eq!(two.services(), "debug web worker");
 
     let piped = "echo COMPOSE_PROJECT_NAME=other | weft compose --env-file /dev/fd/3 down 3<&0";
+    for verb in ["up -d", "down -v"] {
+        let error = two.run(&piped.replace("down", verb)).fails_with(1);
+        assert!(error.contains("is a pipe"), "{error}");
+    }
     let plain = piped.replace("weft", "docker");
     let running = |project: &Project, command: &str| {
         project.run(command).ok();

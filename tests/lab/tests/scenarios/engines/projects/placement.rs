@@ -566,7 +566,11 @@ volumes: { data: {} }";
     let error = staging.run(&format!("{suspended}; weft compose down -v"));
     assert!(error.fails_with(1).contains("nothing was deleted"));
     live.run("docker volume inspect shop_data").ok();
-    live.run(&format!("{suspended}; weft compose logs")).ok();
+    let stop = live.run(&format!("{suspended}; weft compose stop"));
+    assert!(
+        stop.is_ok() && stop.stderr.contains("can't drain"),
+        "{stop}"
+    );
 
     live.run("weft compose up -d; weft compose down -v").ok();
     staging.run("weft compose up -d").ok();
