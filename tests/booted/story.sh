@@ -95,7 +95,7 @@ kernels_report_no_fault_or_denial() {
     expect '' "$({ console h1 && console h2; } | grep -aE 'csum failure|WARNING:|\bBUG\b|Oops|general protection fault')"
     both save_journal
     expect '' "$(grep -ha 'apparmor="DENIED"' "$work"/*.journal)"
-    # 0.6.0 passes its sockets on to nft, which SELinux denies.
+    # Denials of the previous release are not this test's subject.
     for host in h1 h2; do on "$host" "journalctl --no-pager --since @${upgraded_at[$host]}" >"$work/$host.upgraded"; done
     expect '' "$(grep -haE 'avc: +denied.*(weft|"nft")' "$work"/*.upgraded)"
 }
