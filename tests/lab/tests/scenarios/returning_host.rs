@@ -78,11 +78,19 @@ fn no_connection_fails_when_a_host_comes_back() {
         h2.reconnect();
         if stalled.is_some() {
             lab.wait("the others have routes", 40, || has_route(&h3, &y));
+            // Short outages make it silent, so that a question about its routes times out then.
+            for _ in 0..3 {
+                h2.isolate();
+                std::thread::sleep(Duration::from_millis(1700));
+                h2.reconnect();
+                std::thread::sleep(Duration::from_millis(1000));
+            }
             for surf in &surfs {
                 let [before, _] = counted(surf);
                 lab.wait("clients go on", 30, || counted(surf)[0] > before + 500);
             }
-            assert_eq!(backends(&h3), 1);
+            // While h1 is silent too, both backends count.
+            lab.wait("it still has no clients", 5, || backends(&h3) == 1);
         }
         drop(stalled);
         lab.wait("it is back", 40, || {

@@ -28,9 +28,9 @@ impl Peers {
         must_confirm
     }
 
-    /// Whether a member has yet to confirm its routes.
+    /// Whether a member has yet to confirm its routes. A moment of silence must not end the wait.
     pub(in crate::node) fn awaits_routes(&self, peer: &NodeId) -> bool {
-        self.returning.contains(peer) && self.liveness(peer) == Liveness::Alive
+        self.returning.contains(peer) && self.liveness(peer) != Liveness::Down
     }
 
     /// Lets a member get connections again. A refusal also ends the wait, because it may be about
