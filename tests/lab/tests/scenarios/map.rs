@@ -61,10 +61,9 @@ fn services_and_published_ports_lead_to_the_box_of_their_replicas() {
     let shop = ["--name", "web", "--label", &project("shop")];
     let _webs = [&h2, &h3].map(|host| host.serve_with(&format!("web-{}", host.name()), &shop));
     let create =
-        Vec::from_iter("service create web --port 80 --port 5000/udp --publish 8080:80".split(' '));
+        Vec::from_iter("service create web --port 80 --port 80/udp --publish 8080:80".split(' '));
     let service = h1.weft(&[&create[..], &["--json"]].concat()).json();
-    let [vip, udp_vip] =
-        [80, 5000].map(|port| format!("{}:{port}", service["vip"].as_str().unwrap()));
+    let vip = format!("{}:80", service["vip"].as_str().unwrap());
     let [holder, short, indirect, lost] =
         ["holder", "short", "indirect", "lost"].map(|name| h2.serve(name, &[]));
     lab.wait("the service answers", 20, || {
@@ -75,7 +74,7 @@ fn services_and_published_ports_lead_to_the_box_of_their_replicas() {
     let laptop = lab.client("laptop", h1.subnet());
     let _traffic = [
         holder.spawn_tool(&h2, "hold", &["hold", &vip]),
-        holder.spawn_tool(&h2, "tick", &["tick", &udp_vip, "200"]),
+        holder.spawn_tool(&h2, "tick", &["tick", &vip, "200"]),
         requests(&short, &h2, "web"),
         requests(&indirect, &h2, &published),
         requests(&lost, &h2, "web-h3:81"),
@@ -99,7 +98,7 @@ fn services_and_published_ports_lead_to_the_box_of_their_replicas() {
             "containers:indirect > project:shop/web 80/tcp allowed",
             "host:h2 > project:shop/web 80/tcp allowed",
             "clients:outside clients > project:shop/web 80/tcp allowed",
-            "containers:holder > project:shop/web 5000/udp allowed",
+            "containers:holder > project:shop/web 80/udp allowed",
             "containers:lost > project:shop/web 81/tcp failing",
         ],
     );
