@@ -82,10 +82,13 @@ fn one_repeated_syn_is_enough_when_a_replica_vanishes_beside_200_000_flows() {
     let keep = "sysctl -w net.netfilter.nf_conntrack_udp_timeout=300";
     h1.weft(&words(&format!("exec -- {keep}"))).ok();
     let fill = format!(
-        "for ((n = 0; n < 200000; n++)); do echo >/dev/udp/{}/$((n % 50000 + 1000)); done",
+        "for ((n = 0; n < 20000; n++)); do echo >/dev/udp/{}/$((n + 1000)); done",
         rig.client.ip()
     );
-    h1.run(&["bash", "-c", &fill]).ok();
+    // Each command has a time limit.
+    for _ in 0..10 {
+        h1.run(&["bash", "-c", &fill]).ok();
+    }
     let count = h1.weft(&words("exec -- conntrack -C")).ok();
     assert!(count.parse::<u32>().unwrap() > 190_000, "{count}");
 
