@@ -180,10 +180,7 @@ impl Core {
         let deadline = Instant::now() + PATIENCE;
         loop {
             let answer = self.ask_with_retry(node, question).await;
-            let is_up = self.view().is_some_and(|view| {
-                let member = view.member(&node);
-                member.is_some_and(|member| member.liveness != Liveness::Down)
-            });
+            let is_up = self.view().is_some_and(|view| view.is_up(&node));
             match answer {
                 Err(QueryError::Failed(_)) if is_up && Instant::now() < deadline => {}
                 answer => return answer,

@@ -13,7 +13,7 @@ use weft_host::core_thread::Core;
 use weft_host::members::QueryError;
 use weft_host::warning::stack::StackWarning;
 use weft_model::diagnostics::{DetailsPart, MAX_DIAGNOSTICS, Question};
-use weft_model::objects::{Details, Liveness, MAX_LABEL_BYTES};
+use weft_model::objects::{Details, MAX_LABEL_BYTES};
 use weft_model::text::plain;
 use weft_model::view::{View, node_name};
 use weft_model::{EndpointId, NodeId};
@@ -181,11 +181,7 @@ impl Fetcher {
         }
 
         wanted.retain(|key @ (node, _), revision| {
-            *node != view.me
-                && self.fetched_for.get(key) != Some(revision)
-                && view
-                    .member(node)
-                    .is_some_and(|m| m.liveness != Liveness::Down)
+            *node != view.me && self.fetched_for.get(key) != Some(revision) && view.is_up(node)
         });
         self.failures.retain(|key, _| wanted.contains_key(key));
         let is_complete = wanted.is_empty();

@@ -11,7 +11,7 @@ use weft_core::node::Command;
 use weft_host::error::ApiError;
 use weft_model::NodeId;
 use weft_model::compose::TurnRequest;
-use weft_model::objects::{Liveness, Turn};
+use weft_model::objects::Turn;
 use weft_model::view::View;
 
 use crate::Driver;
@@ -22,11 +22,7 @@ const LAYOUT_LIMIT_MS: u64 = 20_000;
 /// Returns the hosts that have set their flag. One that is silent may only be busy, so it counts.
 fn flagged<'a>(view: &'a View, turn: &'a Turn) -> impl Iterator<Item = NodeId> {
     let all = view.turns.iter().filter(move |(_, one)| one == turn);
-    let is_up = |node: &NodeId| {
-        view.member(node)
-            .is_some_and(|m| m.liveness != Liveness::Down)
-    };
-    all.map(|(node, _)| *node).filter(is_up)
+    all.map(|(node, _)| *node).filter(|node| view.is_up(node))
 }
 
 impl Driver {
@@ -123,7 +119,7 @@ impl Driver {
 
 #[cfg(test)]
 mod tests {
-    use weft_model::objects::Member;
+    use weft_model::objects::{Liveness, Member};
     use weft_model::{AddressPlan, ClusterId, Label};
 
     use super::*;

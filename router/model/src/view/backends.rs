@@ -436,6 +436,12 @@ impl View {
         self.checked(service, endpoint).is_ready()
     }
 
+    /// Whether the node is a member that is not down. It may be silent.
+    pub fn is_up(&self, node: &NodeId) -> bool {
+        self.member(node)
+            .is_some_and(|m| m.liveness != Liveness::Down)
+    }
+
     /// Whether the node is a member that is known to be alive.
     pub fn answers(&self, node: &NodeId) -> bool {
         self.member(node)
