@@ -60,6 +60,7 @@ fn a_stolen_host_loses_access_and_the_remaining_risks_are_listed() {
 fn a_majority_frees_a_stolen_host_s_addresses_and_json_has_the_report() {
     let lab = Lab::new("stolen-json");
     let [h1, _h2, h3] = lab.trio();
+    assert_eq!(h1.weft(&["node", "ls", "--json"]).json()[0]["voters"], 3);
     let expected = json!({
         "node": h3.status()["node"],
         "name": "h3",

@@ -52,7 +52,8 @@ fn commands_name_a_closed_port_and_the_command_that_opens_it() {
     ufw.run("ufw allow from 203.0.113.200 to any port 8080 proto tcp");
     lab.wait("weft does not claim that the stranger gets in", 20, || {
         let why = ask_why(&h2, &stranger.v4().to_string(), &to);
-        why["works"] == false && why["fault"] == "firewall-unknown"
+        let says_so = why["text"].as_str().unwrap().contains("unknown whether");
+        why["works"] == false && why["fault"] == "firewall-unknown" && says_so
     });
     let ports = h2.weft(&words("port ls")).ok();
     assert!(
