@@ -149,7 +149,13 @@ async fn answer(
             debug!(call, error = %error.0, "refused a request of Docker to the network driver");
             json!({ key: format!("weft: {}", error.0) })
         }
-        Err(_) if REMOVING.contains(&call.as_str()) => json!({}),
+        Err(_) if REMOVING.contains(&call.as_str()) => {
+            warn!(
+                call,
+                "a removal for Docker is slow; it continues in the background"
+            );
+            json!({})
+        }
         Ok(Err(_)) | Err(_) => {
             warn!(
                 call,
