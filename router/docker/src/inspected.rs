@@ -5,6 +5,7 @@ use std::time::UNIX_EPOCH;
 
 use serde::Deserialize;
 use tracing::debug;
+use weft_core::node::CommandError;
 use weft_host::containers::private_names::{Container, netns_at};
 use weft_host::engine::Config;
 use weft_host::engine::mounts::Mount;
@@ -29,7 +30,7 @@ const NOT_READY: [&str; 11] = [
     "weft is not running on this host",
     "weft is still starting",
     "weft did not answer in time",
-    "its owner did not answer in time",
+    CommandError::SILENT_OWNER,
     "weft: the daemon is stopping",
     "weft: can't read Docker's request: EOF",
     "plugin \"weft\" not found",

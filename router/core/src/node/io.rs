@@ -505,6 +505,9 @@ pub struct CommandError {
 }
 
 impl CommandError {
+    /// Part of the text if the host that manages an address was asked for it in vain.
+    pub const SILENT_OWNER: &str = "its owner did not answer in time";
+
     pub(crate) fn new(kind: ErrorKind, text: impl Into<String>) -> Self {
         Self {
             kind,

@@ -327,7 +327,7 @@ impl Cluster {
     ) {
         let why = match answer {
             Some((node, Answer::No(why))) => self.replica.quote(&node, &why),
-            _ => "its owner did not answer in time".to_owned(),
+            _ => CommandError::SILENT_OWNER.to_owned(),
         };
         if let Some(ip) = attach.request.ip {
             let text = format!("can't get {ip}: {why}");
