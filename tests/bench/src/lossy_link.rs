@@ -9,19 +9,23 @@ use crate::report::Rank;
 use crate::tunnels::{nebula, weft, wireguard};
 
 const LOSS_PERCENT: u8 = 10;
-/// Seconds in which weft returns to a path that has recovered.
-const RECOVERY: &str = "-w110";
 
 const ABOUT: &str = "\
-The link between two hosts begins to lose 10 % of the packets in each direction. Ten seconds later, a container sends 500 pings.
-A third host has clean links to both. It is a member for weft, and a configured relay for nebula. WireGuard has no relays.";
+After ten seconds of pings, the link between two hosts begins to lose 10 % of the packets in each direction. Ten seconds later,
+a container sends 500 pings. A third host has clean links to both. It is a member for weft, and a configured relay for nebula.
+WireGuard has no relays. `weft-no-repair` has `repair = false`, so it shows the detour alone. weft restarts before each round.";
 
 pub(crate) const LOSSY_LINK: Contest = Contest {
     candidates: &[
         Candidate {
             name: "weft",
             rank: Rank::Ours,
-            make: weft::make_with_relay,
+            make: || weft::with_relay(weft::make()),
+        },
+        Candidate {
+            name: "weft-no-repair",
+            rank: Rank::Bound,
+            make: || weft::with_relay(weft::make_without_repair()),
         },
         Candidate {
             name: "wireguard-go",
@@ -52,7 +56,8 @@ fn answered(pair: &Pair, _: Duration) -> Vec<Value> {
         other.drop_percent_to(&one.addrs(), percent);
     };
 
-    ping(RECOVERY);
+    weft::forget_link(pair);
+    ping("-w10");
     lose(LOSS_PERCENT);
     ping("-w10");
     let received = number_after(&ping("-c500").stdout, "transmitted, ");

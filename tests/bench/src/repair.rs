@@ -134,13 +134,7 @@ fn over(link: Link, pair: &Pair, measure: impl FnOnce() -> Vec<Value>) -> Vec<Va
         .expect("one measurement at a time")
         .change(link);
 
-    // Otherwise weft would remember the previous link's loss and congestion.
-    for host in pair.hosts.iter().filter(|host| host.socket().exists()) {
-        host.weft(&["restart"]).ok();
-    }
-    pair.near
-        .run(&["ping", "-qc3", "-i0.2", "-w30", &pair.address])
-        .ok();
+    weft::forget_link(pair);
 
     let may_repair = pair.lab.dir().to_string_lossy().ends_with("-weft");
     if may_repair && link.loss_per_mille > 0 {

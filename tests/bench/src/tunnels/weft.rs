@@ -26,9 +26,18 @@ pub(crate) fn make_without_repair() -> Pair {
     between(lab, hosts)
 }
 
-/// With a third member.
-pub(crate) fn make_with_relay() -> Pair {
-    let pair = make();
+/// Restarts the pair's daemons, if it has any. They would remember the link's loss and congestion.
+pub(crate) fn forget_link(pair: &Pair) {
+    for host in pair.hosts.iter().filter(|host| host.socket().exists()) {
+        host.weft(&["restart"]).ok();
+    }
+    pair.near
+        .run(&["ping", "-qc3", "-i0.2", "-w30", &pair.address])
+        .ok();
+}
+
+/// Adds a third member.
+pub(crate) fn with_relay(pair: Pair) -> Pair {
     let relay = pair.lab.host("h3", &pair.lab.subnet("b"));
     relay.join(&pair.hosts[0]);
     pair
