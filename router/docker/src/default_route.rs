@@ -8,9 +8,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd;
-use std::time::Duration;
 
-use anyhow::{Context, Result};
 use ipnet::{IpNet, Ipv4Net};
 use serde::Deserialize;
 use serde_json::json;
@@ -29,10 +27,6 @@ use super::inspected::{Inspected, Joined};
 use super::messages::EndpointRequest;
 use super::state::{NetworkRole, Networks, Role, State};
 use super::{Driver, ports};
-
-/// Timeout for listing containers, which a busy engine must meet: the list decides about a
-/// container's route, ports and address. An engine that is still starting is not asked.
-const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether the engine prefers a network to weft's, if that offers only an IPv4 gateway. Each comes
 /// with its `gw-priority`.
@@ -133,6 +127,11 @@ struct NetworkSettings {
 }
 
 impl Listed {
+    fn network_names(&self) -> impl Iterator<Item = &String> {
+        let joined = self.network_settings.networks.iter();
+        joined.flat_map(BTreeMap::keys)
+    }
+
     /// `own` is the id of the network that the container joins.
     fn default_route(&self, all: &Networks, own: &str) -> DefaultRoute {
         let known = |name: &str| all.role(name);
@@ -306,32 +305,35 @@ impl Driver {
     }
 
     /// Returns the containers that may be starting in the networks selected by id, or `None` if the
-    /// engine doesn't answer.
+    /// engine doesn't answer. An engine that is still starting is not asked.
+    ///
+    /// The list decides about a container's route, ports and address. So this waits longer than the
+    /// driver's call, which then fails.
     async fn starting(&self, is_selected: impl Fn(&Networks, &str) -> bool) -> Option<Vec<Listed>> {
-        let list = async {
-            let engine = self.state.engine.lock().await.clone();
-            let engine = engine.context("no engine is running")?;
-            // With hundreds of running containers, a complete list would slow down each start.
-            let filters = encoded(&json!({"status": ["created", "restarting", "exited"]}));
-            engine
-                .get(&format!("/containers/json?all=true&filters={filters}"))
-                .await
-        };
-        let listed: Result<Result<Vec<Listed>>, _> = tokio::time::timeout(LIST_TIMEOUT, list).await;
-        let listed = listed.unwrap_or_else(|late| Err(late.into()));
+        // With hundreds of running containers, a complete list would slow down each start.
+        let filters = encoded(&json!({"status": ["created", "restarting", "exited"]}));
+        let path = format!("/containers/json?all=true&filters={filters}");
+        let engine = self.state.engine()?;
+        let listed = engine.get::<Vec<Listed>>(&path).await;
         let mut listed = listed
             .inspect_err(|error| debug!(%error, "can't list Docker's containers"))
             .ok()?;
+
+        // A container can start before the event of its new network has been handled.
+        let has_new_network = self.state.read(|State { networks, .. }| {
+            let mut names = listed.iter().flat_map(Listed::network_names);
+            names.any(|name| networks.role(name).is_none())
+        });
+        if has_new_network && let Err(error) = self.learn_roles(&engine).await {
+            debug!(%error, "can't list Docker's networks");
+        }
 
         self.state.read(|State { networks, .. }| {
             let is_selected = |name: &String| {
                 let network = networks.role(name);
                 network.is_some_and(|network| is_selected(networks, &network.id))
             };
-            listed.retain(|listed| {
-                let joined = listed.network_settings.networks.iter();
-                joined.flat_map(BTreeMap::keys).any(is_selected)
-            });
+            listed.retain(|listed| listed.network_names().any(is_selected));
         });
         Some(listed)
     }

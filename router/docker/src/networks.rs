@@ -163,22 +163,29 @@ impl Driver {
     /// Creates the networks that the engine lacks, and removes those that the cluster no longer
     /// has.
     pub(super) async fn sync_networks(&self) -> Result<()> {
-        let engine = self.state.engine.lock().await;
-        let Some(engine) = engine.as_ref() else {
+        let _guard = self.state.syncing.lock().await;
+        let Some(engine) = self.state.engine() else {
             return Ok(());
         };
-        self.sync_networks_of(engine).await
+        self.sync_networks_of(&engine).await
     }
 
-    /// Like [`Self::sync_networks`]. The caller must hold the lock of the engine.
+    /// Returns the engine's networks, and notes their roles.
+    pub(super) async fn learn_roles(&self, engine: &Engine) -> Result<Vec<Listed>> {
+        let _guard = self.state.listing.lock().await;
+        let listed: Vec<Listed> = engine.get("/networks").await?;
+        let roles = listed.iter().map(Listed::role);
+        self.state.change(|state| state.networks.set_roles(roles));
+        Ok(listed)
+    }
+
+    /// Like [`Self::sync_networks`]. The caller must hold the lock `syncing`.
     pub(super) async fn sync_networks_of(&self, engine: &Engine) -> Result<()> {
         let Ok(view) = self.core.current_view() else {
             return Ok(());
         };
 
-        let listed: Vec<Listed> = engine.get("/networks").await?;
-        let roles = listed.iter().map(Listed::role);
-        self.state.change(|state| state.networks.set_roles(roles));
+        let listed = self.learn_roles(engine).await?;
         let held = self.state.read(|state| state.projects.held_networks());
         for found in listed.iter().filter(|listed| listed.is_ours()) {
             let is_restored = self.restore(found, &view.networks);
@@ -310,7 +317,7 @@ impl DockerState {
     /// driver still runs, because Docker needs a minute to remove a network without a driver.
     /// Networks with containers remain, and belong to the next cluster that this host joins.
     pub async fn leave(&self) -> Result<(), ApiError> {
-        let Some(engine) = self.engine.lock().await.take() else {
+        let Some(engine) = self.take_engine().await else {
             return Ok(());
         };
 
@@ -336,7 +343,7 @@ impl DockerState {
     /// For `weft down`: removes the networks that no container uses, running or not. `weft up`
     /// creates them again. Those of held projects stay, or Compose would replace them by bridges.
     pub async fn remove_unused_networks(&self) -> Result<()> {
-        let Some(engine) = self.engine.lock().await.take() else {
+        let Some(engine) = self.take_engine().await else {
             return Ok(());
         };
         let held = self.read(|state| state.projects.held_networks());

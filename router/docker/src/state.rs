@@ -35,6 +35,8 @@ pub type PausedStarts<'a> = tokio::sync::MutexGuard<'a, ()>;
 
 #[derive(Debug, Default)]
 pub(super) struct State {
+    /// The engine that has the cluster's networks, while it runs.
+    pub(super) engine: Option<Engine>,
     pub(super) projects: Projects,
     pub(super) networks: Networks,
     pub(super) scopes: Scopes,
@@ -55,9 +57,11 @@ pub(super) struct State {
 #[derive(Debug, Default)]
 pub struct DockerState {
     state: Mutex<State>,
-    /// The engine that has the cluster's networks, while it runs. Locked while these are created
-    /// and removed.
-    pub(super) engine: tokio::sync::Mutex<Option<Engine>>,
+    /// Locked while the engine's networks are created and removed. That can wait for a container
+    /// that is starting, so the calls for a start must not wait for it.
+    pub(super) syncing: tokio::sync::Mutex<()>,
+    /// Locked while the engine lists its networks, so that no older list replaces a newer one.
+    pub(super) listing: tokio::sync::Mutex<()>,
     /// Locked while a Compose project moves between bridges and weft.
     pub(super) moving: tokio::sync::Mutex<()>,
     /// Locked while this host's records of Compose projects are written.
@@ -89,6 +93,16 @@ impl DockerState {
         tokio::time::timeout(START_TIMEOUT, self.starting.lock())
             .await
             .ok()
+    }
+
+    pub(super) fn engine(&self) -> Option<Engine> {
+        self.read(|state| state.engine.clone())
+    }
+
+    /// Returns the engine once its networks have been changed for the last time.
+    pub(super) async fn take_engine(&self) -> Option<Engine> {
+        let _guard = self.syncing.lock().await;
+        self.change(|state| state.engine.take())
     }
 
     pub(super) fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {

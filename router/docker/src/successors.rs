@@ -61,7 +61,7 @@ impl Driver {
                 if !stopped.iter().any(is_successor) {
                     return None;
                 }
-                let engine = self.state.engine.lock().await.clone()?;
+                let engine = self.state.engine()?;
                 let id = only_locked(&engine, stopped.keys().cloned().collect()).await?;
                 stopped.remove(&id)?
             }

@@ -92,14 +92,16 @@ async fn removed(socket: &DriverSocket) {
 
 async fn watch_engines(driver: &Arc<Driver>) {
     // An earlier call may have been cancelled, and its engine may be restarting now.
-    *driver.state.engine.lock().await = None;
+    driver.state.change(|state| state.engine = None);
     loop {
         let is_new_daemon = driver.private.listing() == Listing::Pending;
         if let Some(engine) = Engine::find().await {
-            *driver.state.engine.lock().await = Some(engine.clone());
+            driver
+                .state
+                .change(|state| state.engine = Some(engine.clone()));
             let ended = watch_events(driver, &engine, is_new_daemon).await;
-            *driver.state.engine.lock().await = None;
             driver.state.change(|state| {
+                state.engine = None;
                 state.container_warnings.clear();
                 state.lives = Lives::default();
             });

@@ -111,10 +111,14 @@ impl Host {
         self.machine().get_or_init(|| Machine::boot(self));
     }
 
+    /// Its root directory, as seen from outside.
+    pub fn root(&self) -> PathBuf {
+        self.machine().get().map_or("/".into(), Machine::root)
+    }
+
     /// Signals a process, by its id on the host, and waits until it has ended.
     pub fn end(&self, pid: u32, signal: Signal) {
-        let root = self.machine().get().map_or("/".into(), Machine::root);
-        let process = root.join(format!("proc/{pid}"));
+        let process = self.root().join(format!("proc/{pid}"));
         let name = signal.as_str().trim_start_matches("SIG");
         self.run(&["sh", "-c", &format!("kill -s {name} {pid}")])
             .ok();

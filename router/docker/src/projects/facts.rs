@@ -88,7 +88,7 @@ impl Driver {
         let on_bridges = on_bridges.filter_map(|c| c.service().map(str::to_owned));
         let on_bridges = on_bridges.take(MAX_SERVICES).collect();
 
-        let engine = self.state.engine.lock().await.clone();
+        let engine = self.state.engine();
         let mut filled = BTreeSet::new();
         if let Some(engine) = engine.filter(|_| !volumes.is_empty()) {
             let names = engine.filled_volumes().await?;

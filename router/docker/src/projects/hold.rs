@@ -50,14 +50,16 @@ impl Driver {
             }
         };
         let engine = match timeout(ENGINE_TIMEOUT, listed).await {
-            Ok(()) => self.state.engine.lock().await.clone(),
+            Ok(()) => {
+                // Callers must not see the networks in the middle of a change.
+                let _guard = self.state.syncing.lock().await;
+                self.state.engine()
+            }
             Err(_) => None,
         };
 
         engine.ok_or_else(|| {
-            // The lock is held only during requests to an engine.
-            let engine = self.state.engine.try_lock();
-            let text = if engine.is_ok_and(|engine| engine.is_none()) {
+            let text = if self.state.engine().is_none() {
                 "weft is not connected to Docker; start Docker and try again, and if weft's \
                  network driver is off: weft up --docker on"
             } else {
@@ -238,7 +240,7 @@ impl Driver {
         replaced: &[Listed],
         project: HeldProject,
     ) -> Result<(), ApiError> {
-        let _guard = self.state.engine.lock().await;
+        let _guard = self.state.syncing.lock().await;
         let names: Vec<String> = project
             .networks
             .iter()
@@ -341,7 +343,7 @@ impl Driver {
         replaced: &[Listed],
         bridges: &BTreeMap<&str, Option<BridgeSpec>>,
     ) -> Result<(), ApiError> {
-        let _guard = self.state.engine.lock().await;
+        let _guard = self.state.syncing.lock().await;
         for network in replaced {
             self.remove_from_engine(engine, network).await?;
             if let Some(bridge) = &bridges[network.name.as_str()] {

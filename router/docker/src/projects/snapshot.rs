@@ -96,7 +96,7 @@ impl Snapshot {
 
     /// Restores as much as the engine permits. The containers must be stopped.
     pub(super) async fn restore(&self, driver: &Driver, engine: &Engine) -> Result<(), ApiError> {
-        let _guard = driver.state.engine.lock().await;
+        let _guard = driver.state.syncing.lock().await;
         driver.store_held(&self.project, self.held.clone());
 
         let present: Vec<Listed> = engine.get("/networks").await?;

@@ -306,7 +306,7 @@ impl Driver {
         service: &str,
     ) -> serde_json::Result<Vec<u8>> {
         let containers = self.private.summaries();
-        let engine = self.state.engine.lock().await.clone();
+        let engine = self.state.engine();
         let found = containers.iter().find(|one| is_of(one, project, service));
 
         let mut used = None;

@@ -1,9 +1,11 @@
 //! A container's first network provides its default route and published ports, whatever networks it
 //! joins later.
 
+use std::time::{Duration, Instant};
+
 use weft_lab::{Engine, Host};
 
-use super::docker::{Engines, is_published, reaches};
+use super::docker::{Engines, address, is_published, reaches};
 use crate::external::name_server;
 use crate::labels::{servers_at, warns, words};
 
@@ -161,6 +163,65 @@ fn a_weft_network_that_came_first_keeps_ports_and_the_default_route() {
     is_published(scene, 8080, "web");
     on_h1.run(&["restart", "-t", "0", "web"]).ok();
     is_published(scene, 8080, "web");
+}
+
+/// Delays the requests to Docker for the path LIST by 6 s.
+const SLOW_DOCKER: &str = "listen slow
+    bind unix@ROOT/run/slow.sock
+    timeout connect 1m
+    timeout client 1m
+    timeout server 1m
+    tcp-request inspect-delay 6s
+    tcp-request content accept if !{ req.payload(0,30) -m sub LIST }
+    tcp-request content accept if WAIT_END
+    server docker unix@ROOT/run/fast.sock
+";
+
+/// Starts a container in two networks, of which one is a new bridge, while weft gets this list late.
+fn first_network_leads_out(lab: &str, list: &str, [first, second]: [&str; 2]) {
+    let engines = Engines::new(lab, &[]);
+    let (lab, on_h1) = (&engines.scene.lab, &engines.on_h1);
+    let run = |line: &str| on_h1.host().run(&words(line));
+    let config = on_h1.host().dir().join("haproxy.cfg");
+    let text = SLOW_DOCKER.replace("ROOT", on_h1.host().root().to_str().unwrap());
+    std::fs::write(&config, text.replace("LIST", list)).unwrap();
+    let proxy = ["haproxy", "-db", "-f", config.to_str().unwrap()];
+    let _proxy = on_h1.host().spawn_in_network("slow", &proxy);
+    lab.wait("the proxy listens", 10, || {
+        run("test -S /run/slow.sock").code == 0
+    });
+
+    run("ln /run/docker.sock /run/fast.sock").ok();
+    run("mv /run/slow.sock /run/docker.sock").ok();
+    let begin = Instant::now();
+    let bridge = if first == "weft" { second } else { first };
+    for line in [
+        format!("network create {bridge}"),
+        format!("create --name web --network {first} lab lab-tool serve --name web"),
+        format!("network connect {second} web"),
+        "start web".to_owned(),
+    ] {
+        run(&format!("docker -H unix:///run/fast.sock {line}")).ok();
+    }
+    assert!(begin.elapsed() >= Duration::from_secs(6), "nothing waited");
+    run("mv /run/fast.sock /run/docker.sock").ok();
+
+    let route = leads_out(on_h1, "web");
+    let addresses = on_h1.exec("web", &["ip", "address", "show", "dev", &route]);
+    let addresses = addresses.ok();
+    let own = address(on_h1, "web", first);
+    assert_eq!(addresses.matches("inet ").count(), 1, "{addresses}");
+    assert!(addresses.contains(&format!("inet {own}/")), "{addresses}");
+}
+
+#[test]
+fn the_first_network_keeps_the_route_if_docker_lists_containers_slowly() {
+    first_network_leads_out("docker-slow-ps", "/containers/json", ["weft", "aaa"]);
+}
+
+#[test]
+fn the_first_network_keeps_the_route_if_docker_lists_networks_slowly() {
+    first_network_leads_out("docker-slow-ls", "/networks", ["zzz", "weft"]);
 }
 
 #[test]
