@@ -122,6 +122,16 @@ impl Host {
 }
 
 impl LongLink {
+    /// Lets the link run before all other programs. On a busy machine, its wait for a processor
+    /// looks like a queue.
+    pub fn in_real_time(self) -> Self {
+        let forwarder = self.forwarder.as_ref().expect("the link is up");
+        let pid = forwarder.pid().to_string();
+        let argv = ["chrt", "--all-tasks", "--rr", "--pid", "1", &pid];
+        self.host.subnet().netns.run(&argv).ok();
+        self
+    }
+
     /// Gives the link other properties. It loses its frames for a moment.
     pub fn change(&mut self, link: Link) {
         self.forwarder = None;

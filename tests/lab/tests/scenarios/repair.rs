@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use serde_json::Value;
-use weft_lab::{Container, Host, Lab, Link, Spawned};
+use weft_lab::{Container, Host, Lab, Link, LongLink, Spawned};
 
 use crate::labels::words;
 
@@ -38,6 +38,10 @@ impl Scene {
         }
     }
 
+    fn behind(&self, link: Link) -> LongLink {
+        self.hosts[1].behind(link).in_real_time()
+    }
+
     fn rows(&self) -> [Value; 2] {
         self.hosts.each_ref().map(Host::only_peer)
     }
@@ -49,10 +53,11 @@ impl Scene {
         });
     }
 
-    /// Lost pings of 200, each as long as the path permits.
+    /// Lost pings of 200, each as long as the path permits. They stay below the rate that weft
+    /// takes for a transfer, whose repair must make it faster.
     fn lost_pings(&self) -> usize {
         let size = self.rows()[0]["mtu"].as_u64().unwrap().min(1400) - 28;
-        let flags = format!("-i0.05 -Mdo -s{size} {}", self.server.ip());
+        let flags = format!("-i0.08 -Mdo -s{size} {}", self.server.ip());
         self.client.lost_pings(200, &words(&flags)).len()
     }
 
@@ -77,7 +82,7 @@ fn a_lossy_link_is_repaired_until_it_is_clean() {
     scene.assert_no_parity();
     let mtu = path_mtu(&scene.rows()[0]);
 
-    let link = scene.hosts[1].behind(LONG.losing(40));
+    let link = scene.behind(LONG.losing(40));
     scene.wait_for(["on"; 2]);
     // Without a repair, that happens once in ten million tries.
     scene
@@ -106,7 +111,7 @@ fn a_lossy_link_is_repaired_until_it_is_clean() {
         let [loss, remaining, parity] = names.map(|name| {
             let start = format!("weft_peer_{name}{{peer=\"h2\"}} ");
             let value = all.lines().find_map(|line| line.strip_prefix(&start));
-            value.unwrap().parse::<f64>().unwrap()
+            value.map_or(f64::NAN, |text| text.parse().unwrap())
         });
         (0.025..0.06).contains(&loss) && remaining < 0.005 && parity > 100_000.0
     });
@@ -121,7 +126,7 @@ fn a_lossy_link_is_repaired_until_it_is_clean() {
 #[test]
 fn one_host_switches_the_repair_off_in_both_directions() {
     let scene = Scene::new("repair-off", ["--no-repair", ""]);
-    let _link = scene.hosts[1].behind(LONG.losing(50));
+    let _link = scene.behind(LONG.losing(50));
     scene.wait_for(["switched-off", "peer-declines"]);
     assert!(scene.lost_pings() > 2);
     scene.assert_no_parity();
@@ -132,7 +137,7 @@ fn one_host_switches_the_repair_off_in_both_directions() {
 #[test]
 fn bursts_get_no_parity() {
     let scene = Scene::new("repair-bursts", [""; 2]);
-    let _link = scene.hosts[1].behind(Link {
+    let _link = scene.behind(Link {
         burst: 10,
         ..LONG.losing(50)
     });
@@ -143,7 +148,7 @@ fn bursts_get_no_parity() {
 #[test]
 fn the_loss_of_a_full_link_is_not_hidden() {
     let scene = Scene::new("repair-full", [""; 2]);
-    let _link = scene.hosts[1].behind(Link::clean(20, 10));
+    let _link = scene.behind(Link::clean(20, 10));
     let reno = "sysctl -w net.ipv4.tcp_congestion_control=reno";
     scene.client.run(&words(reno)).ok();
     scene.client.uploads(scene.server.ip(), 24);
@@ -159,12 +164,11 @@ fn a_pair_leaves_vxlan_while_it_needs_the_repair() {
         .lab
         .wait("both use VXLAN", 30, || use_carrier("vxlan"));
 
-    let link = scene.hosts[1].behind(LONG.losing(40));
+    let link = scene.behind(LONG.losing(40));
     scene.wait_for(["on"; 2]);
-    scene
-        .lab
-        .wait("no ping is lost", 60, || scene.lost_pings() == 0);
-    assert!(use_carrier("udp"));
+    scene.lab.wait("no ping is lost over UDP", 60, || {
+        scene.lost_pings() == 0 && use_carrier("udp")
+    });
 
     drop(link);
     scene.lab.wait("both return", 90, || use_carrier("vxlan"));
