@@ -65,6 +65,9 @@ repeat_command() {
         END { print seed (names ? round command " --" names : command) }' "$logs/$1.log"
 }
 
+# Prints where each test of a log has failed, and the start of its message. CI services cut the middle of a long output.
+report_panics() { grep -A 1 --no-group-separator "^thread '.* panicked at " "$1" | head -n 40 | cut -c 1-300; }
+
 report_summary() {
     local name result seconds passed failed all_passed=0 all_failed=0
     for name in "${started[@]}"; do
@@ -78,6 +81,7 @@ report_summary() {
     printf '%-10s %-7s %6s\n\n' total '' "$(clock "$SECONDS")"
     while read -r name result _; do
         [[ $result == ok ]] && continue
+        report_panics "$logs/$name.log"
         echo "$name failed (${logs#"$PWD"/}/$name.log); to repeat it: $(repeat_command "$name")"
     done <"$work/results"
     for name in "${left_out[@]}"; do echo "left out: $name"; done
