@@ -8,25 +8,32 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd;
+use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net};
 use serde::Deserialize;
 use serde_json::json;
-use tracing::debug;
+use tokio::time::{Instant, sleep};
 use weft_host::containers::private_names::netns_at;
 use weft_host::engine::summary::RequestedPort;
+use weft_host::error::{ApiError, one_line};
 use weft_host::warning::stack::StackWarning;
 use weft_model::objects::{COMPOSE_SERVICE_LABEL, Target};
 use weft_model::text::plain;
 use weft_model::view::View;
-use weft_model::{EndpointId, Label, NetworkName};
+use weft_model::{EndpointId, ErrorKind, Label, NetworkName};
 
 use super::candidate::{Candidate, DefaultRoute};
-use super::engine::encoded;
-use super::inspected::{Inspected, Joined};
+use super::engine::{Engine, Stopped, encoded};
+use super::inspected::{Inspected, Joined, UNLISTED};
 use super::messages::EndpointRequest;
 use super::state::{NetworkRole, Networks, Role, State};
 use super::{Driver, ports};
+
+/// How long a failed list is requested again. After a failed start, the engine ignores a container's
+/// restart policy.
+const RETRY_FOR: Duration = Duration::from_secs(3);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Whether the engine prefers a network to weft's, if that offers only an IPv4 gateway. Each comes
 /// with its `gw-priority`.
@@ -179,23 +186,26 @@ impl Listed {
 impl Driver {
     /// The request doesn't contain the container. A running one is recognised by its namespace, and
     /// one that is starting must be among those that are not running yet.
-    pub(super) async fn default_route(&self, request: &EndpointRequest) -> DefaultRoute {
+    pub(super) async fn default_route(
+        &self,
+        request: &EndpointRequest,
+    ) -> Result<DefaultRoute, ApiError> {
         let netns = netns_at(&request.sandbox_key);
         let is_running = netns.is_some_and(|netns| self.private.knows(netns));
         if !is_running {
-            let starting = self.starting_for(request).await;
+            let starting = self.starting_for(request).await?;
             let routes = starting.iter().map(|listed| self.route_of(listed, request));
             if let Some(route) = routes.reduce(DefaultRoute::or) {
-                return route;
+                return Ok(route);
             }
         }
 
-        match self.other_routes(request).await {
+        Ok(match self.other_routes(request).await {
             Some(others) => self
                 .state
                 .read(|state| route_beside(&others, &state.networks, &request.network)),
             None => DefaultRoute::Unknown,
-        }
+        })
     }
 
     fn route_of(&self, container: &Listed, request: &EndpointRequest) -> DefaultRoute {
@@ -224,12 +234,12 @@ impl Driver {
         })
     }
 
-    /// Returns the containers that a request may be for. Empty if the engine doesn't answer.
-    async fn starting_for(&self, request: &EndpointRequest) -> Vec<Listed> {
-        let starting = self.starting(|_, id| id == request.network).await;
+    /// Returns the containers that a request may be for. Empty while the engine is starting.
+    async fn starting_for(&self, request: &EndpointRequest) -> Result<Vec<Listed>, ApiError> {
+        let starting = self.starting(|_, id| id == request.network).await?;
         let starting = starting.unwrap_or_default();
         let Some(requested) = ports::as_requested(&request.options) else {
-            return starting;
+            return Ok(starting);
         };
 
         let mut possible = Vec::new();
@@ -239,7 +249,7 @@ impl Driver {
                 possible.push(listed);
             }
         }
-        possible
+        Ok(possible)
     }
 
     /// Returns the ports that a container is to publish, if they are known.
@@ -254,12 +264,12 @@ impl Driver {
         read.await.ok()?
     }
 
-    /// Returns the names by id of the containers in this network that may be starting, or `None` if
-    /// the engine doesn't answer.
+    /// Returns the names by id of the containers in this network that may be starting, or `None`
+    /// while the engine is starting.
     pub(super) async fn starting_in(
         &self,
         network: &NetworkName,
-    ) -> Option<BTreeMap<String, String>> {
+    ) -> Result<Option<BTreeMap<String, String>>, ApiError> {
         let starting = self
             .starting(|networks, id| {
                 networks
@@ -267,26 +277,26 @@ impl Driver {
                     .is_some_and(|known| known.network == *network)
             })
             .await?;
-        let named = starting.into_iter().map(|listed| {
+        let named = |listed: Listed| {
             // Links add names such as `/web/db`.
             let mut names = listed.names.iter().map(|name| name.trim_start_matches('/'));
             let name = names.find(|name| !name.contains('/')).unwrap_or_default();
             (listed.id, name.to_owned())
-        });
-        Some(named.collect())
+        };
+        Ok(starting.map(|all| all.into_iter().map(named).collect()))
     }
 
-    /// Returns the containers that a request may be for. Empty if the engine doesn't answer.
+    /// Returns the containers that a request may be for. Empty while the engine is starting.
     pub(super) async fn candidates(
         &self,
         endpoint: EndpointId,
         request: &EndpointRequest,
-    ) -> Vec<Candidate> {
+    ) -> Result<Vec<Candidate>, ApiError> {
         if let Some(running) = self.running_container(endpoint) {
-            return vec![running];
+            return Ok(vec![running]);
         }
 
-        let starting = self.starting_for(request).await.into_iter();
+        let starting = self.starting_for(request).await?.into_iter();
         let names = starting.map(|listed| {
             let route = self.route_of(&listed, request);
             let labels = listed.labels.unwrap_or_default();
@@ -301,32 +311,35 @@ impl Driver {
                 route,
             }
         });
-        names.collect()
+        Ok(names.collect())
     }
 
-    /// Returns the containers that may be starting in the networks selected by id, or `None` if the
-    /// engine doesn't answer. An engine that is still starting is not asked.
+    /// Returns the containers that may be starting in the networks selected by id. Returns `None`
+    /// while the engine is starting: it starts containers before it answers requests.
     ///
-    /// The list decides about a container's route, ports and address. So this waits longer than the
-    /// driver's call, which then fails.
-    async fn starting(&self, is_selected: impl Fn(&Networks, &str) -> bool) -> Option<Vec<Listed>> {
-        // With hundreds of running containers, a complete list would slow down each start.
-        let filters = encoded(&json!({"status": ["created", "restarting", "exited"]}));
-        let path = format!("/containers/json?all=true&filters={filters}");
-        let engine = self.state.engine()?;
-        let listed = engine.get::<Vec<Listed>>(&path).await;
-        let mut listed = listed
-            .inspect_err(|error| debug!(%error, "can't list Docker's containers"))
-            .ok()?;
-
-        // A container can start before the event of its new network has been handled.
-        let has_new_network = self.state.read(|State { networks, .. }| {
-            let mut names = listed.iter().flat_map(Listed::network_names);
-            names.any(|name| networks.role(name).is_none())
-        });
-        if has_new_network && let Err(error) = self.learn_roles(&engine).await {
-            debug!(%error, "can't list Docker's networks");
-        }
+    /// The list decides about a container's route, ports and address, so the start fails without it.
+    async fn starting(
+        &self,
+        is_selected: impl Fn(&Networks, &str) -> bool,
+    ) -> Result<Option<Vec<Listed>>, ApiError> {
+        let Some(engine) = self.state.engine() else {
+            return Ok(None);
+        };
+        let deadline = Instant::now() + RETRY_FOR;
+        let mut listed = loop {
+            match self.not_running(&engine).await {
+                Ok(listed) => break listed,
+                Err(error) if error.is::<Stopped>() => return Ok(None),
+                Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+                Err(error) => {
+                    let text = format!(
+                        "{UNLISTED}: {}; try again when docker ps -a and docker network ls work",
+                        one_line(&error)
+                    );
+                    return Err(ApiError::new(ErrorKind::Unavailable, text));
+                }
+            }
+        };
 
         self.state.read(|State { networks, .. }| {
             let is_selected = |name: &String| {
@@ -335,7 +348,26 @@ impl Driver {
             };
             listed.retain(|listed| listed.network_names().any(is_selected));
         });
-        Some(listed)
+        Ok(Some(listed))
+    }
+
+    /// Lists the containers that don't run, and learns the roles of their networks. This waits
+    /// longer than the driver's call, which then fails.
+    async fn not_running(&self, engine: &Engine) -> anyhow::Result<Vec<Listed>> {
+        // With hundreds of running containers, a complete list would slow down each start.
+        let filters = encoded(&json!({"status": ["created", "restarting", "exited"]}));
+        let path = format!("/containers/json?all=true&filters={filters}");
+        let listed: Vec<Listed> = engine.get(&path).await?;
+
+        // A container can start before the event of its new network has been handled.
+        let has_new_network = self.state.read(|State { networks, .. }| {
+            let mut names = listed.iter().flat_map(Listed::network_names);
+            names.any(|name| networks.role(name).is_none())
+        });
+        if has_new_network {
+            self.learn_roles(engine).await?;
+        }
+        Ok(listed)
     }
 
     /// Returns `None` if the container has no namespace yet.

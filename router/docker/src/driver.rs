@@ -133,10 +133,10 @@ impl Driver {
         };
 
         let former = self.former_address(&network, ip, &request.options);
-        let endpoint = match former.await {
+        let endpoint = match former.await? {
             Some(endpoint) => endpoint,
             None if ip.is_none() => {
-                match self.inherited_address(&network, &request.options).await {
+                match self.inherited_address(&network, &request.options).await? {
                     Some(endpoint) => endpoint,
                     None => self.reserve_any(network).await?,
                 }
@@ -238,7 +238,7 @@ impl Driver {
         } else if known.is_some_and(|known| known.internal) {
             Some(DefaultRoute::Other)
         } else {
-            Some(self.default_route(&request).await)
+            Some(self.default_route(&request).await?)
         };
 
         let ipv6 = self.gets_ipv6_routes(&request).await;
@@ -289,7 +289,7 @@ impl Driver {
         bindings: &[PortBinding],
         may_wait: bool,
     ) -> Result<bool, ApiError> {
-        let mut candidates = self.candidates(id, request).await;
+        let mut candidates = self.candidates(id, request).await?;
         // From Docker 28 on, a container joins its networks in any order, and the best one so far
         // is asked to publish. These ports are about to move to a bridge.
         let routes = candidates.iter().map(|candidate| candidate.route);

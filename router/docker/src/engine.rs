@@ -6,6 +6,7 @@ mod process;
 mod stop_timeout;
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind::{ConnectionRefused, NotFound};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -78,6 +79,11 @@ impl Info {
 struct Refusal {
     message: String,
 }
+
+/// The engine does not listen on its socket.
+#[derive(Debug, thiserror::Error)]
+#[error("Docker has stopped")]
+pub(super) struct Stopped;
 
 impl Engine {
     /// Finds the engine that runs on this host. Returns `None` if none answers.
@@ -204,9 +210,12 @@ impl Engine {
 
     async fn exchange(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Response> {
         if self.listener.has_left() {
-            bail!("Docker has stopped");
+            bail!(Stopped);
         }
-        let stream = UnixStream::connect(self.socket).await?;
+        let stream = match UnixStream::connect(self.socket).await {
+            Err(error) if matches!(error.kind(), NotFound | ConnectionRefused) => bail!(Stopped),
+            stream => stream?,
+        };
         let body = body.map(Value::to_string).unwrap_or_default();
         let request = Request::builder()
             .method(method)

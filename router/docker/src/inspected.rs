@@ -24,13 +24,16 @@ use super::networks::PREDEFINED;
 const HOOK_LABEL: &str = "com.docker.compose.hook";
 /// Most bytes of a container's names with dots, which must be in its record.
 const MAX_FULL_NAMES: usize = 300;
+/// Start of the error for a start during which one of Docker's lists failed.
+pub(super) const UNLISTED: &str = "Docker does not say which container is starting";
 /// Parts of Docker's errors for containers that failed to start because weft was not ready. The
 /// last three are from earlier versions of weft, whose errors Docker may still have.
-const NOT_READY: [&str; 11] = [
+const NOT_READY: [&str; 12] = [
     "weft is not running on this host",
     "weft is still starting",
     "weft did not answer in time",
     CommandError::SILENT_OWNER,
+    UNLISTED,
     "weft: the daemon is stopping",
     "weft: can't read Docker's request: EOF",
     "plugin \"weft\" not found",

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use tracing::warn;
+use weft_host::error::ApiError;
 use weft_life::{Attachment, Reply, Request};
 use weft_model::objects::Endpoint;
 use weft_model::{EndpointId, Label, NetworkName};
@@ -34,7 +35,7 @@ impl Driver {
         network: &NetworkName,
         ip: Option<Ipv4Addr>,
         options: &Options,
-    ) -> Option<Endpoint> {
+    ) -> Result<Option<Endpoint>, ApiError> {
         let stored: Vec<Attachment> = self
             .containers
             .attachments()
@@ -43,26 +44,29 @@ impl Driver {
             .cloned()
             .collect();
         if stored.is_empty() {
-            return None;
+            return Ok(None);
         }
 
         let container = match options.get(ENDPOINT_NAME).and_then(|name| name.as_str()) {
             _ if ip.is_some() => None,
-            Some(name) => Some(self.stopped_called(name, &stored)?),
-            None => Some(self.only_starting(network, &stored).await?),
+            Some(name) => self.stopped_called(name, &stored),
+            None => self.only_starting(network, &stored).await?,
         };
         let attachment = stored.into_iter().find(|a| match ip {
             Some(ip) => a.attached.ip == ip,
             None => a.kept_for() == container.as_deref(),
-        })?;
+        });
+        let Some(attachment) = attachment else {
+            return Ok(None);
+        };
 
         match self
             .attacher
             .request(Request::Reuse(attachment.attached.id))
             .await
         {
-            Ok(Reply::Reserved(endpoint)) => Some(endpoint),
-            _ => None,
+            Ok(Reply::Reserved(endpoint)) => Ok(Some(endpoint)),
+            _ => Ok(None),
         }
     }
 
@@ -81,8 +85,12 @@ impl Driver {
 
     /// Returns the id of the container that is starting, if there is only one in this network.
     /// While the engine itself is starting, it starts all stopped containers.
-    async fn only_starting(&self, network: &NetworkName, stored: &[Attachment]) -> Option<String> {
-        let containers: Vec<String> = match self.starting_in(network).await {
+    async fn only_starting(
+        &self,
+        network: &NetworkName,
+        stored: &[Attachment],
+    ) -> Result<Option<String>, ApiError> {
+        let containers: Vec<String> = match self.starting_in(network).await? {
             Some(starting) => starting.into_keys().collect(),
             None => {
                 let attachments = self.containers.attachments();
@@ -91,13 +99,13 @@ impl Driver {
                     .all()
                     .any(|a| is_running(a) && a.attached.network == *network)
                 {
-                    return None;
+                    return Ok(None);
                 }
                 let ids = stored.iter().filter_map(Attachment::kept_for);
                 ids.map(str::to_owned).collect()
             }
         };
-        <[String; 1]>::try_from(containers).ok().map(|[only]| only)
+        Ok(<[String; 1]>::try_from(containers).ok().map(|[only]| only))
     }
 
     /// Attaches the kept addresses of a container that runs again with other ones, and frees those

@@ -1,12 +1,13 @@
 //! Gives a recreated replica of a Compose service its previous address, for clients that resolve a
 //! name only once.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::de::IgnoredAny;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
+use weft_host::error::ApiError;
 use weft_model::objects::Endpoint;
 use weft_model::{EndpointId, NetworkName};
 
@@ -40,7 +41,7 @@ impl Driver {
         &self,
         network: &NetworkName,
         options: &Options,
-    ) -> Option<Endpoint> {
+    ) -> Result<Option<Endpoint>, ApiError> {
         // Names are unique, so the earlier container is gone or renamed if another has its name.
         let mut replaced = self.state.read(|state| state.replicas.replicas_in(network));
         replaced.retain(|_, old| {
@@ -49,28 +50,33 @@ impl Driver {
                 .is_none_or(|c| !c.state.is_running())
         });
         if replaced.is_empty() {
-            return None;
+            return Ok(None);
         }
 
         let name = match options.get(ENDPOINT_NAME).and_then(|name| name.as_str()) {
-            Some(name) => name.to_owned(),
+            Some(name) => Some(name.to_owned()),
             None => {
-                let mut stopped = self.starting_in(network).await?;
+                let stopped = self.starting_in(network).await?.unwrap_or_default();
                 let is_successor =
                     |(id, name)| replaced.get(name).is_some_and(|old| &old.container != id);
                 if !stopped.iter().any(is_successor) {
-                    return None;
+                    return Ok(None);
                 }
-                let engine = self.state.engine()?;
-                let id = only_locked(&engine, stopped.keys().cloned().collect()).await?;
-                stopped.remove(&id)?
+                self.name_of_locked(stopped).await
             }
         };
 
-        let old = replaced.remove(&name)?;
+        let Some(old) = name.and_then(|name| replaced.remove(&name)) else {
+            return Ok(None);
+        };
         // The event of its removal can arrive later than this request.
         self.free_kept_at(&old.container, old.ip).await;
-        self.reserve(network.clone(), Some(old.ip)).await.ok()
+        Ok(self.reserve(network.clone(), Some(old.ip)).await.ok())
+    }
+
+    async fn name_of_locked(&self, mut names: BTreeMap<String, String>) -> Option<String> {
+        let id = only_locked(&self.state.engine()?, names.keys().cloned().collect()).await?;
+        names.remove(&id)
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use weft_lab::{Engine, Host};
+use weft_lab::{Engine, Host, Lab, Spawned};
 
 use super::docker::{Engines, address, is_published, reaches};
 use crate::external::name_server;
@@ -165,34 +165,44 @@ fn a_weft_network_that_came_first_keeps_ports_and_the_default_route() {
     is_published(scene, 8080, "web");
 }
 
-/// Delays the requests to Docker for the path LIST by 6 s.
-const SLOW_DOCKER: &str = "listen slow
-    bind unix@ROOT/run/slow.sock
+/// Passes requests to Docker. Those for the path LIST get the treatment RULE.
+const PROXY: &str = "listen proxy
+    bind unix@ROOT/run/proxy.sock
     timeout connect 1m
     timeout client 1m
     timeout server 1m
     tcp-request inspect-delay 6s
-    tcp-request content accept if !{ req.payload(0,30) -m sub LIST }
-    tcp-request content accept if WAIT_END
-    server docker unix@ROOT/run/fast.sock
+    tcp-request content accept if { req.len gt 0 } !{ req.payload(0,30) -m sub LIST }
+    tcp-request content RULE
+    server docker unix@ROOT/run/direct.sock
 ";
+
+/// Puts [`PROXY`] between weft and Docker, until [`END_PROXY`].
+fn proxy(lab: &Lab, engine: &Engine, list: &str, rule: &str) -> Spawned {
+    let host = engine.host();
+    let config = host.dir().join("haproxy.cfg");
+    let text = PROXY.replace("ROOT", host.root().to_str().unwrap());
+    std::fs::write(&config, text.replace("LIST", list).replace("RULE", rule)).unwrap();
+    let proxy = host.spawn_in_network("proxy", &["haproxy", "-db", "-f", config.to_str().unwrap()]);
+    lab.wait("the proxy listens", 10, || {
+        host.run(&words("test -S /run/proxy.sock")).is_ok()
+    });
+
+    host.run(&words("ln /run/docker.sock /run/direct.sock"))
+        .ok();
+    host.run(&words("mv /run/proxy.sock /run/docker.sock")).ok();
+    proxy
+}
+
+const END_PROXY: &str = "mv /run/direct.sock /run/docker.sock";
+const DIRECT: &str = "docker -H unix:///run/direct.sock";
 
 /// Starts a container in two networks, of which one is a new bridge, while weft gets this list late.
 fn first_network_leads_out(lab: &str, list: &str, [first, second]: [&str; 2]) {
     let engines = Engines::new(lab, &[]);
     let (lab, on_h1) = (&engines.scene.lab, &engines.on_h1);
     let run = |line: &str| on_h1.host().run(&words(line));
-    let config = on_h1.host().dir().join("haproxy.cfg");
-    let text = SLOW_DOCKER.replace("ROOT", on_h1.host().root().to_str().unwrap());
-    std::fs::write(&config, text.replace("LIST", list)).unwrap();
-    let proxy = ["haproxy", "-db", "-f", config.to_str().unwrap()];
-    let _proxy = on_h1.host().spawn_in_network("slow", &proxy);
-    lab.wait("the proxy listens", 10, || {
-        run("test -S /run/slow.sock").code == 0
-    });
-
-    run("ln /run/docker.sock /run/fast.sock").ok();
-    run("mv /run/slow.sock /run/docker.sock").ok();
+    let _proxy = proxy(lab, on_h1, list, "accept if WAIT_END");
     let begin = Instant::now();
     let bridge = if first == "weft" { second } else { first };
     for line in [
@@ -201,15 +211,19 @@ fn first_network_leads_out(lab: &str, list: &str, [first, second]: [&str; 2]) {
         format!("network connect {second} web"),
         "start web".to_owned(),
     ] {
-        run(&format!("docker -H unix:///run/fast.sock {line}")).ok();
+        run(&format!("{DIRECT} {line}")).ok();
     }
     assert!(begin.elapsed() >= Duration::from_secs(6), "nothing waited");
-    run("mv /run/fast.sock /run/docker.sock").ok();
+    run(END_PROXY).ok();
 
-    let route = leads_out(on_h1, "web");
-    let addresses = on_h1.exec("web", &["ip", "address", "show", "dev", &route]);
+    assert_leads_out(on_h1, "web", first);
+}
+
+fn assert_leads_out(engine: &Engine, container: &str, network: &str) {
+    let route = leads_out(engine, container);
+    let addresses = engine.exec(container, &["ip", "address", "show", "dev", &route]);
     let addresses = addresses.ok();
-    let own = address(on_h1, "web", first);
+    let own = address(engine, container, network);
     assert_eq!(addresses.matches("inet ").count(), 1, "{addresses}");
     assert!(addresses.contains(&format!("inet {own}/")), "{addresses}");
 }
@@ -222,6 +236,30 @@ fn the_first_network_keeps_the_route_if_docker_lists_containers_slowly() {
 #[test]
 fn the_first_network_keeps_the_route_if_docker_lists_networks_slowly() {
     first_network_leads_out("docker-slow-ls", "/networks", ["zzz", "weft"]);
+}
+
+#[test]
+fn a_start_fails_if_docker_lists_no_containers() {
+    let engines = Engines::new("docker-no-ps", &[]);
+    let (lab, on_h1) = (&engines.scene.lab, &engines.on_h1);
+    let run = |line: &str| on_h1.host().run(&words(line));
+    on_h1.run(&words("network create aaa")).ok();
+    on_h1.serve("old", &words("--network weft"));
+    on_h1.run(&words("stop -t 0 old")).ok();
+    let create = "create --name new --network aaa lab lab-tool serve --name new";
+    on_h1.run(&words(create)).ok();
+    on_h1.run(&words("network connect weft new")).ok();
+
+    let _proxy = proxy(lab, on_h1, "/containers/json", "reject if { req.len gt 0 }");
+    for name in ["old", "new"] {
+        let out = run(&format!("{DIRECT} start {name}"));
+        assert!(!out.is_ok() && out.stderr.contains("docker ps -a"), "{out}");
+    }
+    run(END_PROXY).ok();
+
+    on_h1.run(&words("start old")).ok();
+    on_h1.run(&words("start new")).ok();
+    assert_leads_out(on_h1, "new", "aaa");
 }
 
 #[test]
