@@ -25,6 +25,8 @@ pub const MAX_CONCURRENT: usize = 64;
 const MAX_QUESTIONS: usize = 200;
 /// Time after which a query is sent again, because a packet may have been lost.
 const RETRY_DELAY: Duration = Duration::from_millis(400);
+/// Time for a member's test of a path, which may wait for several lost packets in a row.
+const PATH_TEST: Duration = Duration::from_secs(4);
 /// How long a member that is up may take for an answer on which a decision depends.
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -84,13 +86,20 @@ impl Core {
         &self,
         node: NodeId,
         question: &Question,
+        extra_time: Duration,
     ) -> Result<T, QueryError> {
         let question = serde_json::to_vec(question).expect("plain data with string keys");
         if question.len() > MAX_DIAGNOSTICS {
             return Err(QueryError::TooLong);
         }
 
-        let answer = self.ask(Command::Query { node, question }).await;
+        let answer = self
+            .ask(Command::Query {
+                node,
+                question,
+                extra_time,
+            })
+            .await;
         match answer.map_err(QueryError::Failed)? {
             Reply::Data(bytes) => serde_json::from_slice(&bytes).map_err(QueryError::Unreadable),
             _ => Err(QueryError::Unexpected),
@@ -196,12 +205,13 @@ impl Core {
         node: NodeId,
         question: &Question,
     ) -> Result<T, QueryError> {
-        let mut first = std::pin::pin!(self.ask_member(node, question));
+        let mut first = std::pin::pin!(self.ask_member(node, question, Duration::ZERO));
         if matches!(question, Question::CheckPath(_)) {
-            // A path test may wait for its own timeout, and a second test must not run beside it.
+            // A path test may wait for lost packets, so an early repetition would only double it.
+            // The first query has no extra time, because it may have been lost itself.
             return match first.await {
                 Ok(answer) => Ok(answer),
-                Err(_) => self.ask_member(node, question).await,
+                Err(_) => self.ask_member(node, question, PATH_TEST).await,
             };
         }
 
@@ -209,7 +219,7 @@ impl Core {
             return answer;
         }
 
-        let mut second = std::pin::pin!(self.ask_member(node, question));
+        let mut second = std::pin::pin!(self.ask_member(node, question, Duration::ZERO));
         tokio::select! {
             answer = &mut first => match answer {
                 Ok(answer) => Ok(answer),

@@ -374,6 +374,8 @@ pub enum Command {
         /// An encoded [`Question`](weft_model::diagnostics::Question) of at most
         /// [`MAX_DIAGNOSTICS`](weft_model::diagnostics::MAX_DIAGNOSTICS) bytes.
         question: Vec<u8>,
+        /// Time that the member may take besides the usual timeout.
+        extra_time: Duration,
     },
     /// Wait until all records of this node are in force on all live members that can report it.
     Confirm,

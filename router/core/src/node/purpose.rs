@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use ipnet::Ipv4Net;
 
@@ -90,7 +91,7 @@ pub(super) enum Purpose {
     /// Lets a member that was down get connections again.
     Routes { peer: NodeId },
     /// Completes a command with another member's observations.
-    Query { command: u64 },
+    Query { command: u64, extra_time: Duration },
     /// Completes a command once a member knows that this node leaves.
     Farewell { command: u64 },
     /// Creates a network from a block of addresses.

@@ -96,9 +96,10 @@ impl Requests {
             Request::Drain { .. } => DRAIN_TIMEOUT,
             Request::Query(_) => QUERY_TIMEOUT,
         };
-        // This request is repeated until an answer counts, so a late one must count, too.
         let lateness = match &purpose {
+            // This request is repeated until an answer counts, so a late one must count, too.
             Purpose::Routes { peer } => sessions.rtt(peer) * 2,
+            Purpose::Query { extra_time, .. } => *extra_time,
             _ => Duration::ZERO,
         };
         let waiting = Waiting {

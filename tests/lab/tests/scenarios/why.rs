@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use weft_lab::{Container, Host, Lab};
+use weft_lab::{Container, Host, Lab, Link};
 
 /// `client` on `h1` and `db` on `h2`, which serves port 80.
 struct Scene {
@@ -307,6 +307,21 @@ fn why_reports_no_loss_if_the_sender_learns_the_path_mtu() {
     });
     let route = client.run(&["ip", "route", "get", &peer]).ok();
     assert!(route.contains("mtu 1300"), "{route}");
+}
+
+#[test]
+fn a_distant_host_has_the_time_to_test_its_end() {
+    let scene = Scene::new("why-far");
+    let h2 = &scene.h2;
+    let _link = h2.behind(Link::clean(250, 50));
+    let drop =
+        "add table ip f; add chain ip f in { type filter hook input priority 0; policy drop; }";
+    scene.db.run(&["nft", drop]).ok();
+    scene.lab.wait("h1 reports its lost test packet", 10, || {
+        let output = ask_why(h2, "client", "db:80");
+        let mut steps = output["steps"].as_array().unwrap().iter();
+        steps.any(|step| step["fault"] == "no-answer" && step["where"] == "client on h1")
+    });
 }
 
 #[test]

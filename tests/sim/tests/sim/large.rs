@@ -34,8 +34,12 @@ fn within(seconds: u64, took: Option<Duration>) {
 /// Asks another member a question, which needs a session with it.
 fn reaches(cluster: &mut Cluster, from: usize, to: usize) -> bool {
     let node = cluster.id_of(to).expect("it runs");
-    let question = vec![1];
-    let answer = cluster.ask(from, Command::Query { node, question });
+    let query = Command::Query {
+        node,
+        question: vec![1],
+        extra_time: Duration::ZERO,
+    };
+    let answer = cluster.ask(from, query);
     answer.is_some_and(|answer| answer.is_ok())
 }
 

@@ -164,8 +164,16 @@ impl Cluster {
             Command::Confirm => self
                 .request_in_force(now, Purpose::InForce { command: id }, out)
                 .map_err(|_| CommandError::too_many_requests())?,
-            Command::Query { node, question } => {
-                self.request_one(now, id, node, &Request::Query(question))?;
+            Command::Query {
+                node,
+                question,
+                extra_time,
+            } => {
+                let purpose = Purpose::Query {
+                    command: id,
+                    extra_time,
+                };
+                self.request_one(now, node, &Request::Query(question), purpose)?;
             }
             Command::Release(endpoint) => self.release(now, &endpoint, done, out)?,
             Command::Announce(announcement) => {
@@ -377,7 +385,7 @@ impl Cluster {
     ) -> Result<(), CommandError> {
         if let Some(owner) = remote_owner(which, &self.replica) {
             let request = Request::Drain { id: *which, begins };
-            return self.request_one(now, id, owner, &request);
+            return self.request_one(now, owner, &request, Purpose::InForce { command: id });
         }
 
         let seconds = self.seconds(now);

@@ -64,14 +64,10 @@ impl Cluster {
     pub(super) fn request_one(
         &mut self,
         now: Now,
-        command: u64,
         peer: NodeId,
         request: &Request,
+        purpose: Purpose,
     ) -> Result<(), CommandError> {
-        let purpose = match request {
-            Request::Query(_) => Purpose::Query { command },
-            _ => Purpose::InForce { command },
-        };
         self.send_request(now, [peer], request, purpose)
             .map_err(|_| CommandError::too_many_requests())
     }
@@ -328,7 +324,7 @@ impl Cluster {
                 Some(_) => self.peers.end_return(&peer, &mut self.changes),
                 None => self.request_routes(now, peer),
             },
-            Purpose::Query { command } => self.finish_query(command, last, out),
+            Purpose::Query { command, .. } => self.finish_query(command, last, out),
             Purpose::InForce { command } => match last {
                 Some((node, Answer::No(why))) => {
                     let text = self.replica.quote(&node, &why);
