@@ -140,11 +140,10 @@ impl Driver {
     /// Frees the addresses of containers that the engine has removed. `is_removed` gets the
     /// container's id.
     pub(super) async fn free_kept(&self, is_removed: impl Fn(&str) -> bool) {
-        let attachments = self.containers.attachments();
-        let kept = attachments
-            .all()
-            .filter_map(|a| Some((a.attached.id, a.kept_for()?)));
+        let kept = self.attacher.read(|life| life.kept());
         let removed = kept
+            .iter()
+            .map(|(id, container)| (*id, container.as_str()))
             .filter(|(_, container)| is_removed(container))
             .collect();
         self.free_addresses(removed).await;

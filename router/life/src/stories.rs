@@ -26,6 +26,7 @@ enum Violation {
     StoppedHasNames,
     RunningLacksNames,
     RunningLostInterface,
+    KeptForRemoved,
 }
 
 fn check(seeds: Range<u64>) {
@@ -70,7 +71,7 @@ fn ignoring_failed_removals(mut steps: Vec<Step>) -> Vec<Step> {
 
 #[test]
 fn stories_find_planted_mistakes() {
-    let mistakes: [(Violation, Mistake); 6] = [
+    let mistakes: [(Violation, Mistake); 7] = [
         (Violation::AddressTwice, ignoring_failed_removals),
         (Violation::InterfaceBeforeRules, |steps| {
             without(steps, |step| {
@@ -96,6 +97,9 @@ fn stories_find_planted_mistakes() {
         }),
         (Violation::RunningLostInterface, |steps| {
             without(steps, |step| matches!(step, Step::Enter(Phase::Connecting)))
+        }),
+        (Violation::KeptForRemoved, |steps| {
+            without(steps, |step| matches!(step, Step::ForgetLentRow))
         }),
     ];
     for (violation, mistake) in mistakes {

@@ -72,6 +72,14 @@ impl Life {
         endpoints.find(|endpoint| endpoint.ip == ip).cloned()
     }
 
+    /// Returns the endpoints whose addresses are kept for containers, with the containers' ids.
+    pub fn kept(&self) -> Vec<(EndpointId, String)> {
+        let lent = self.entries.values().flat_map(|entry| &entry.lent_row);
+        let rows = self.attachments.all().chain(lent);
+        rows.filter_map(|row| Some((row.attached.id, row.kept_for()?.to_owned())))
+            .collect()
+    }
+
     /// Notes Docker's id for a reserved endpoint.
     pub fn assign(&mut self, id: &EndpointId, docker_id: String) -> Result<(), CommandError> {
         let entry = self
@@ -104,6 +112,9 @@ impl Life {
             return;
         }
 
+        if let Some(entry) = self.entries.get_mut(&id) {
+            entry.lent_row = None;
+        }
         self.edit_row(id, |row| {
             if let Origin::DockerEndpoint { owner, .. } = &mut row.origin {
                 *owner = keeps_address.then(|| container.to_owned());

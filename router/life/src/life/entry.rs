@@ -51,6 +51,8 @@ pub(super) struct Entry {
     pub(super) expires: Option<Now>,
     /// Docker's id of the endpoint, for one run of a container.
     pub(super) docker_id: Option<String>,
+    /// The row of a kept address, while it is not known whether its container's start succeeds.
+    pub(super) lent_row: Option<Attachment>,
 
     /// The record as it was last wanted. The view may be older.
     pub(super) description: Option<Endpoint>,

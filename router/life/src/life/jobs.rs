@@ -288,10 +288,18 @@ impl Life {
                     self.edit_row(id, |row| move_row(row, attached, place));
                 }
             }
-            Step::ReplaceRow(row) => self.change_rows(|rows| {
-                rows.set_container(id, None);
-                rows.insert(row)
-            }),
+            Step::ReplaceRow(row) => {
+                entry.lent_row = None;
+                self.change_rows(|rows| {
+                    rows.set_container(id, None);
+                    rows.insert(row)
+                });
+            }
+            Step::LendRow => {
+                entry.lent_row = self.attachments.get(&id).cloned();
+                self.change_rows(|rows| rows.remove(&id));
+            }
+            Step::ForgetLentRow => entry.lent_row = None,
             Step::DeleteRow => self.change_rows(|rows| rows.remove(&id)),
             Step::StoreDetails(details) => self.change_rows(|rows| rows.set_details(id, details)),
 

@@ -23,6 +23,9 @@ pub(crate) enum Step {
     MoveRow(Place),
     ReplaceRow(Attachment),
     DeleteRow,
+    /// Deletes the row of a kept address, and remembers it in case the start fails.
+    LendRow,
+    ForgetLentRow,
     StoreDetails(Arc<Details>),
     /// Gives the record these names and labels: now, or as soon as the core accepts them.
     Describe(Endpoint),
@@ -238,7 +241,7 @@ pub(super) fn reuse(record: &Endpoint) -> Vec<Step> {
         require(Action::RemoveInterface(id)),
         attempt(Action::EndNames(id)),
         attempt(Action::EndDrain(id)),
-        Step::DeleteRow,
+        Step::LendRow,
         Step::Reserve(without_names(record)),
     ]
 }

@@ -95,6 +95,7 @@ impl Life {
         let phase = |id| self.entries.get(id).map(|entry| entry.phase);
         let docker_id = |id| self.entries.get(id)?.docker_id.as_ref();
         let kept_for = |id| self.attachments.get(id)?.kept_for();
+        let lent_by = |id| self.entries.get(id)?.lent_row.as_ref()?.kept_for();
 
         Ok(match request {
             Request::Attach { request, .. } => vec![require(Action::Allocate(request.clone()))],
@@ -115,7 +116,7 @@ impl Life {
             Request::Unreserve(id)
                 if phase(id) == Some(Phase::Reserved) && docker_id(id).is_none() =>
             {
-                plans::leave_at_once(*id)
+                self.plan_return(*id)
             }
             Request::Join { id, sandbox } => match (phase(id), docker_id(id)) {
                 (Some(Phase::Reserved), Some(docker_id)) => {
@@ -130,10 +131,11 @@ impl Life {
             Request::Ended {
                 id,
                 docker_id: ended,
-            } if docker_id(id) == Some(ended) => self
-                .plan_stop(*id)
-                .unwrap_or_else(|| plans::leave_at_once(*id)),
+            } if docker_id(id) == Some(ended) => self.plan_return(*id),
             Request::Free { id, container } if kept_for(id) == Some(container) => plans::leave(*id),
+            Request::Free { id, container } if lent_by(id) == Some(container) => {
+                vec![Step::ForgetLentRow]
+            }
 
             Request::Detach(_)
             | Request::Adapt(_)
@@ -172,21 +174,37 @@ impl Life {
         })
     }
 
-    /// Returns `None` if no engine will start the container again with this address.
-    fn plan_stop(&self, id: EndpointId) -> Option<Vec<Step>> {
-        let row = self.attachments.get(&id)?;
-        if self.entries.get(&id)?.phase == Phase::Leaving {
-            return None;
-        }
-
-        let kept = match row.engine() {
-            Some(_) => None,
-            None => Some(self.kept_row(row)?),
-        };
-        Some(plans::stop(id, self.records.get(&id), kept))
+    /// Plans for an address that Docker gives back.
+    fn plan_return(&self, id: EndpointId) -> Vec<Step> {
+        self.plan_stop(id)
+            .unwrap_or_else(|| plans::leave_at_once(id))
     }
 
-    /// Returns the row with which Docker's container keeps this address. It keeps one per network.
+    /// Returns `None` if no engine will start the container again with this address.
+    fn plan_stop(&self, id: EndpointId) -> Option<Vec<Step>> {
+        let entry = self.entries.get(&id)?;
+        if entry.phase == Phase::Leaving {
+            return None;
+        }
+        let record = self.records.get(&id);
+
+        let mut kept = match (&entry.lent_row, self.attachments.get(&id)) {
+            (Some(lent), _) => lent.clone(),
+            (None, Some(row)) if row.engine().is_some() => {
+                return Some(plans::stop(id, record, None));
+            }
+            (None, row) => self.kept_row(row?)?,
+        };
+        kept.state = State::Stopped;
+
+        // A container keeps one address per network.
+        let others = self.attachments.kept_for(kept.kept_for()?);
+        let mut networks = others.iter().map(|other| &other.attached.network);
+        let has_another = networks.any(|network| *network == kept.attached.network);
+        (!has_another).then(|| plans::stop(id, record, Some(kept)))
+    }
+
+    /// Returns the row with which Docker's container keeps this address.
     fn kept_row(&self, row: &Attachment) -> Option<Attachment> {
         let Origin::DockerEndpoint {
             owner: Some(container),
@@ -195,13 +213,6 @@ impl Life {
         else {
             return None;
         };
-        let others = self.attachments.kept_for(container);
-        if others
-            .iter()
-            .any(|other| other.attached.network == row.attached.network)
-        {
-            return None;
-        }
 
         let endpoint = self.endpoint(&row.attached.id).ok()?;
         let mut labels = endpoint.labels.to_map();
@@ -213,7 +224,6 @@ impl Life {
             container: container.clone(),
             labels,
         };
-        kept.state = State::Stopped;
         kept.attached.names = endpoint.names;
         kept.attached.ifname = format!("weft{}", row.attached.ip.octets()[1]);
         Some(kept)

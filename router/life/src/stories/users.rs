@@ -106,6 +106,12 @@ impl World {
                 self.expect(has_address, Violation::StatesDisagree);
                 self.join(nth, endpoint.id);
             }
+            (Request::Free { id, container }, Some(_)) => {
+                // A later request may have written a new row.
+                let has_row = self.rows.get(&id).and_then(|row| row.kept_for()).is_some();
+                let is_lent = !has_row && self.life.kept().contains(&(id, container));
+                self.expect(!is_lent, Violation::KeptForRemoved);
+            }
             (Request::Join { id, .. }, Some(_))
                 if self.containers[nth].endpoint == Some((id, false)) =>
             {

@@ -4,11 +4,12 @@
 use std::os::unix::net::UnixListener;
 use std::time::Duration;
 
-use weft_lab::{Engine, Lab, Spawned, wait_for_answers};
+use weft_lab::{Engine, Host, Lab, Spawned, wait_for_answers};
 
 use super::docker::{Engines, address, is_published, reaches};
 use super::projects::Project;
 use crate::config::advice;
+use crate::labels::words;
 
 const ALWAYS: [&str; 4] = ["--network", "weft", "--restart", "always"];
 
@@ -233,6 +234,37 @@ fn a_host_that_leaves_its_cluster_takes_the_networks_from_docker() {
     });
     h1.paste(advice(&removed, "disconnected web")).ok();
     reaches(lab, (&engines.on_h2, "db", "weft"), "web", "web");
+}
+
+#[test]
+fn a_container_keeps_its_address_if_its_start_fails() {
+    let engines = Engines::new("docker-failed-start", &[]);
+    let (scene, on_h1) = (&engines.scene, &engines.on_h1);
+    on_h1.serve("web", &words("--network weft -p 8080:80"));
+    let kept = address(on_h1, "web", "weft");
+    is_published(scene, 8080, "web");
+    on_h1.run(&words("stop -t 0 web")).ok();
+
+    let mut owner = on_h1.host().spawn_in_network(
+        "owner",
+        &[&Host::binary("lab-tool"), "serve", "--port", "8080"],
+    );
+    owner.wait_for("ready", Duration::from_secs(10));
+    for _ in 0..2 {
+        let out = on_h1.run(&words("start web"));
+        assert!(!out.is_ok() && out.stderr.contains("8080"), "{out}");
+    }
+    drop(owner);
+
+    on_h1.run(&words("start web")).ok();
+    assert_eq!(address(on_h1, "web", "weft"), kept);
+    is_published(scene, 8080, "web");
+
+    on_h1.run(&words("rm -f web")).ok();
+    scene.lab.wait("only the hosts are left", 20, || {
+        let listed = scene.h1.weft(&["ps", "--json"]).json();
+        listed.as_array().map(Vec::len) == Some(2)
+    });
 }
 
 /// The web server looks up its backend's name once, when it starts.
