@@ -136,8 +136,9 @@ fn a_restored_host_releases_addresses_that_others_remember() {
     let lab = Lab::new("backup");
     let [h1, h2] = lab.pair();
     let lists = |host: &Host, name: &str| {
-        let text = host.weft(&["ps", "--json"]).json().to_string();
-        text.contains(&format!("\"{name}\""))
+        let listed = host.weft(&["ps", "--json"]).json();
+        let mut rows = listed.as_array().unwrap().iter();
+        rows.any(|row| row["names"][0] == name)
     };
     let retained = h1.serve("kept", &[]);
     // A container can run before its record is on disk. This command ends once a later record is.
